@@ -260,6 +260,12 @@ def note_waiting(result: object) -> None:
         result.durable_loop.unawaited.pop(hash(result), None)
 
 
+def note_concurrent(result: object) -> None:
+    """Records that a step is meant to start before it is awaited."""
+    if isinstance(result, _Watched):
+        result.waits_at_call = None
+
+
 def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
     """Issues a ``RuntimeWarning`` for futures and tasks that the finished handler never awaited.
 

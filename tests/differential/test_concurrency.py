@@ -275,3 +275,13 @@ def test_task_awaited_later(side):
         return [await echo(name), await tasks[0], await tasks[1]]
 
     return main
+
+
+@agrees
+def test_ensure_future(side):
+
+    async def main(name):
+        background = asyncio.ensure_future(echo(name))
+        return await echo(1), await background
+
+    return main
