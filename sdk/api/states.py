@@ -19,6 +19,7 @@ from typing import (
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideHandler
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
@@ -28,6 +29,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value
+from perdure.sdk.serialization.default_factories import is_clock_or_random
 from perdure.sdk.serialization.hints import annotations_of
 from perdure.sdk.source_location import find_user_code
 
@@ -131,6 +133,8 @@ def state(
     """
     if factory is not None:
         is_type = isinstance(factory, type) or get_origin(factory) is not None
+        if not is_type and is_clock_or_random(factory):
+            factory = partial(_make_unstable_default, factory, find_user_code())
         return StateField(factory, factory if is_type else Any, name)
     if isinstance(default, list | dict | set):
         raise TypeError("a mutable default needs a factory: use state(factory=list[...])")
@@ -357,6 +361,16 @@ class StatesOfStep:
             f"{find_user_code()} {what} in a step, but steps are skipped on replay. Access state "
             "in the handler instead: pass values to the step, and store what it returns"
         )
+
+
+def _make_unstable_default(factory: Callable[[], T], location: str) -> T:
+    # Recording the value wouldn't be enough, because the next invocation would get another one.
+    warn_of_mistake(
+        f"{location} declares state whose default differs in each replay and each invocation, "
+        "because defaults aren't stored. Use a default of None, and assign `perdure.uuid4()`, "
+        "`perdure.now()` or a value from `perdure.rng()` in a handler"
+    )
+    return factory()
 
 
 def _has_content(codec: Codec, value: Any, content: bytes) -> bool:

@@ -3,13 +3,14 @@
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import CodeType
 from typing import Any, ClassVar, NamedTuple, get_args, get_origin
 
 import msgspec
 
 from perdure.sdk.serialization.hints import types_of_fields
+from perdure.sdk.source_location import is_users
 
 CONTAINERS = (
     list,
@@ -23,6 +24,9 @@ CONTAINERS = (
     OrderedDict,
     defaultdict,
 )
+
+_UNSTABLE_MODULES = ("random", "secrets", "time")
+_UNSTABLE_NAMES = ("now", "today", "utcnow", "random", "urandom", "uuid1", "uuid4", "uuid7")
 
 Path = tuple[str | int, ...]
 """The keys and indexes that lead to a part of a JSON document."""
@@ -63,6 +67,16 @@ def scan_factories(hint: Any) -> bool:
     return has_factories
 
 
+def is_clock_or_random(factory: object) -> bool:
+    """Returns whether a factory is a library's function for the time or for a random value."""
+    function = factory.func if isinstance(factory, partial) else factory
+    module = str(getattr(function, "__module__", ""))
+    code = getattr(function, "__code__", None)
+    if module.startswith("perdure.") or (code and is_users(code.co_filename)):
+        return False
+    return module in _UNSTABLE_MODULES or getattr(function, "__name__", "") in _UNSTABLE_NAMES
+
+
 @lru_cache(maxsize=4096)
 def fields_of(kind: Any) -> tuple[Field, ...]:
     """Returns the public fields of a class, if it has any."""
@@ -98,6 +112,8 @@ def _read_fields(kind: Any) -> Iterator[tuple[str, tuple[Path, ...], Any]]:
 
 
 def _pydantic_fields(kind: Any) -> dict[str, Any]:
+    if not hasattr(kind, "__pydantic_validator__"):
+        return {}
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
 
 

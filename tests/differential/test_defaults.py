@@ -1,12 +1,18 @@
-"""Inputs and signals whose missing fields have a default factory."""
+"""Default factories in inputs, signals and state."""
 
+import random
+import time
 import uuid
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
 
 import pydantic
-from tests.differential.harness import agrees
+import pytest
+from tests.differential.harness import agrees, reports
 from tests.differential.steps import echo
 
-from perdure import Service, invocation, running, signal
+from perdure import Object, Service, handler, invocation, running, signal, state, step
 
 
 class Order(pydantic.BaseModel):
@@ -41,5 +47,41 @@ def test_default_factory_in_a_signal(side):
             await running(invocation().id).signal("order", {"user": name})
         order = await signal("order", Order) if side.is_durable else Order(user=name)
         return await echo(str(order.id)) == str(order.id)
+
+    return main
+
+
+@pytest.mark.parametrize(
+    "factory", [uuid.uuid4, time.time, random.random, partial(datetime.now, UTC)]
+)
+@reports("defaults aren't stored", "assign")
+def test_unstable_default_of_state(side, factory):
+    class Cart(Object):
+        token = state(factory=factory)  # reported
+
+        @handler
+        async def read(self) -> str:
+            return str(self.token)
+
+    side.serve(Cart)
+
+    async def main(name):
+        return await Cart(name).read() if side.is_durable else str(factory())
+
+    return main
+
+
+@agrees
+def test_dataclass_with_an_attribute_that_pydantic_also_uses(side):
+    @dataclass
+    class Export:
+        model_fields: tuple[str, ...] = ("id",)
+
+    @step
+    async def plan() -> Export:
+        return Export()
+
+    async def main(name):
+        return (await plan()).model_fields
 
     return main
