@@ -4,6 +4,9 @@ The warnings are logged, because ``warnings.warn`` raises under ``-W error``. Th
 them to the warnings summary.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from perdure.sdk.own_log import log as _log
 
 MISTAKE_FORMAT = "likely mistake: %s"
@@ -18,3 +21,12 @@ def warn_of_mistake(text: str) -> None:
     if text not in reported and len(reported) < _REPORTED_MAX:
         reported.add(text)
         _log.warning(MISTAKE_FORMAT, text)
+
+
+@contextmanager
+def isolating_check() -> Iterator[None]:
+    """Abandons a check that can't inspect the program's objects. Also works as a decorator."""
+    try:
+        yield
+    except Exception:  # bulkhead: looking for a mistake must never fail a working program
+        _log.debug("skipped a check for likely mistakes", exc_info=True)

@@ -5,9 +5,10 @@ On a long-lived event loop they would finish in the background, but a handler's 
 """
 
 import asyncio
+import dis
 from typing import Any
 
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.asyncio_internals import (
     callbacks_of,
     dependent_of,
@@ -17,9 +18,10 @@ from perdure.sdk.runtime.asyncio_internals import (
 )
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
 from perdure.sdk.runtime.waiting import has_lost_race
-from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line
+from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line, is_users
 
 
+@isolating_check()
 def warn_of_dropped_tasks(loop: DurableLoop, main: "asyncio.Task[Any]") -> None:
     """Logs a warning for each unfinished task. ``main`` is the handler's own task."""
     has_failed = main.cancelled() or error_of(main) is not None
@@ -54,9 +56,20 @@ def _loses_work(task: DurableTask[Any], has_failed: bool) -> bool:
         return True
     if has_lost_race(task):  # an unneeded timer or wait for a signal is harmless
         waiter = waiter_of(task)
-        return isinstance(waiter, DurableFuture) and waiter.signal is None
+        return waiter.signal is None if isinstance(waiter, DurableFuture) else _has_more_work(task)
     callbacks = callbacks_of(task)
     if any(isinstance(dependent_of(each), asyncio.Task) for each in callbacks):
         return False  # the task that awaits this one is reported instead
     # A handler that lets the error of a ``gather`` propagate has no use for the other results.
     return not (has_failed and any(outer_of(each) is not None for each in callbacks))
+
+
+def _has_more_work(task: DurableTask[Any]) -> bool:
+    """Tells a task that sleeps between steps, as in a polling loop, from a mere timer."""
+    coroutine: Any = task.get_coro()
+    while code := getattr(coroutine, "cr_code", None):
+        awaits = (each.opname == "GET_AWAITABLE" for each in dis.get_instructions(code))
+        if is_users(code.co_filename) and sum(awaits) > 1:
+            return True
+        coroutine = coroutine.cr_await
+    return False

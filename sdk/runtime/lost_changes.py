@@ -34,8 +34,11 @@ def watch_changes(result: object, name: str, function: Any, values: Iterable[Any
     if (attempt := loop.attempt) is None or attempt.handler is None or not attempt.runs_steps:
         return
     handler = (attempt.definition or attempt.handler).function
-    values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
-    if shared := [each for each in values if type(each) not in ATOMS]:
+    shared = []
+    with mistakes.isolating_check():
+        values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
+        shared = [each for each in values if type(each) not in ATOMS]
+    if shared:
         if not isinstance(loop.turn_observer, _Comparison):
             loop.turn_observer = _Comparison(handler)
         location = result.place if ":" in result.place else loop.find_caller()
@@ -66,14 +69,16 @@ class _Comparison:
         while self.steps and len(self._snapshots) < _STEPS_MAX:
             step = self.steps.popleft()
             if not step.result.done():
-                self._snapshots.append((step, take_snapshot(step.values)))
+                with mistakes.isolating_check():
+                    self._snapshots.append((step, take_snapshot(step.values)))
 
     def begin_turn(self) -> None:
         for _, parts in self._snapshots:
-            for key, part in parts.items():
-                if key not in self._examined and (path := part.find_change()):
-                    self._examined[key] = part.value
-                    self._report(part.value, path)
+            with mistakes.isolating_check():
+                for key, part in parts.items():
+                    if key not in self._examined and (path := part.find_change()):
+                        self._examined[key] = part.value
+                        self._report(part.value, path)
         self.steps.extendleft(step for step, _ in reversed(self._snapshots))
         self._snapshots.clear()
 

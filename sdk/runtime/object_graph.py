@@ -58,7 +58,8 @@ class Part(NamedTuple):
     def find_change(self) -> str | None:
         """Returns the path of something that has changed since the snapshot, if anything has."""
         attributes, items = _read_attributes(self.value), _read_items(self.value)
-        for name in self.attributes | attributes:
+        # A new private attribute is usually a cache.
+        for name in (*self.attributes, *filter(_is_public, attributes)):
             was, now = self.attributes.get(name), attributes.get(name)
             # Opening a connection on first use loses nothing.
             if not (_is_same(was, now) or _is_resource(type(was)) or _is_resource(type(now))):
@@ -69,7 +70,8 @@ class Part(NamedTuple):
 def take_snapshot(values: Iterable[Any]) -> dict[int, Part]:
     """Returns the collections and the program's own objects within ``values``, by their ``id``.
 
-    Private attributes and the objects of libraries, such as clients and mocks, are left out.
+    The objects of libraries, such as clients and mocks, are left out. So are private attributes,
+    which tend to be caches, except for lists, which tend to collect results.
     """
     parts: dict[int, Part] = {}
     queue = [(type(each).__name__, each) for each in values if type(each) not in ATOMS]
@@ -78,9 +80,11 @@ def take_snapshot(values: Iterable[Any]) -> dict[int, Part]:
             continue
         part = parts[id(value)] = Part(path, value, _read_attributes(value), _read_items(value))
         if len(queue) < _OBJECTS_MAX:
+            kind: Any = type(value)
+            is_context = bool(_find_context_fields(kind))
             for name, each in part.attributes.items():
                 if type(each) not in ATOMS:
-                    queue.append((f"{path}.{name.lstrip('_')}", each))
+                    queue.append((f"{path}.{name.lstrip('_') if is_context else name}", each))
             queue += [(f"{path}[...]", each) for each in part.items if type(each) not in ATOMS]
     return parts
 
@@ -143,7 +147,7 @@ def _read_attributes(value: Any) -> dict[str, Any]:
     return {
         name: each
         for name, each in _read_fields(value)
-        if not str(name).startswith("_")
+        if (_is_public(name) or type(each) is list)
         and not any(type(vars(base).get(name)) is cached_property for base in kind.__mro__)
     }
 
@@ -174,6 +178,10 @@ def _is_data(kind: Any) -> bool:
     if issubclass(kind, SimpleNamespace | UserDict | UserList):
         return True
     return _is_users_module(kind.__module__) and not _is_resource(kind)
+
+
+def _is_public(name: object) -> bool:
+    return not str(name).startswith("_")
 
 
 def _is_resource(kind: type) -> bool:

@@ -8,11 +8,12 @@ context is reported, so a program whose steps get their own contexts sees no war
 import sys
 from typing import Any
 
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.source_location import find_user_code
 
 
+@isolating_check()
 def watch_flask_context() -> None:
     """Arranges for a warning when an invocation first uses the current application context."""
     flask: Any = sys.modules.get("flask")

@@ -14,7 +14,7 @@ from pathlib import Path
 from traceback import walk_stack
 
 from perdure.sdk.errors import StepFailed, TerminalError
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.source_location import is_users
 
@@ -33,6 +33,7 @@ def find_callers() -> Iterator[Line]:
             yield frame.f_code.co_filename, line
 
 
+@isolating_check()
 def warn_of_except_clauses(step: str, error: BaseException, callers: tuple[Line, ...]) -> None:
     """Warns about each clause around ``callers`` that would catch ``error`` in plain Python."""
     if isinstance(error, TerminalError):  # these keep their class

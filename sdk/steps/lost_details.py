@@ -13,7 +13,7 @@ from operator import length_hint
 from types import FunctionType
 from typing import Any
 
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.global_updates import find_updates
 from perdure.sdk.serialization.copies import Items
 from perdure.sdk.serialization.round_trip import pair_parts
@@ -23,6 +23,7 @@ from perdure.sdk.source_location import describe_function, is_users
 _PARTS_MAX = 1_000  # of a result; later rows of a large result resemble the first ones
 
 
+@isolating_check()
 def warn_of_lost_details(
     name: str, given: partial[Any], called: partial[Any] | None, result: Any, decoded: Any
 ) -> None:
@@ -90,7 +91,7 @@ def _check_context(function: FunctionType) -> Iterator[str]:
     updates = find_updates(function.__code__)
     restored = {update.name for update in updates if update.operation == "reset"}
     for name, operation, _ in updates:
-        is_variable = isinstance(function.__globals__.get(name), ContextVar)
+        is_variable = type(function.__globals__.get(name)) is ContextVar
         if is_variable and operation == "set" and name not in restored:
             yield (
                 f"sets the context variable {name}, which the handler won't see. Return the new "

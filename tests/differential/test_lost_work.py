@@ -3,7 +3,7 @@
 import asyncio
 
 import flask
-from tests.differential.harness import reports
+from tests.differential.harness import agrees, reports
 from tests.differential.steps import echo, make_note
 
 from perdure import step
@@ -70,5 +70,16 @@ def test_flask_context_pushed_at_import(side, request):
 
     async def main(name):
         await save(name)
+
+    return main
+
+
+@agrees
+def test_flask_context_that_cannot_be_watched(side, monkeypatch):
+    monkeypatch.delattr(flask.globals, "app_ctx", raising=False)  # as before Flask 2.2
+    side.resources.enter_context(flask.Flask("shop").app_context())
+
+    async def main(name):
+        return await echo(name)
 
     return main

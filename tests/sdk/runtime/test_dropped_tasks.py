@@ -68,6 +68,13 @@ async def outlasting_cleanup() -> None:
 
 
 async def racing_timer() -> None:
+    async def expire():
+        await asyncio.sleep(7200)
+
+    await asyncio.wait([asyncio.create_task(expire())], timeout=3600)
+
+
+async def leaving_sleeping_task() -> None:
     await asyncio.wait([asyncio.create_task(remind())], timeout=3600)
 
 
@@ -76,6 +83,7 @@ async def racing_timer() -> None:
     [
         (with_callback, "remind", ".send()"),
         (with_unawaited_gather, "remind", ".send()"),
+        (leaving_sleeping_task, "remind", ".send()"),
         (with_step, "with_step", ".send()"),
         (cancelling, "remind", "after cancelling"),
         (leaving_generator, "read_rows", "aclosing"),

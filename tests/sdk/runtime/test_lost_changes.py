@@ -19,6 +19,7 @@ class Job:
     def __init__(self):
         self.rows, self.groups, self.totals = [], {"a": set()}, Totals()
         self.done, self.connection, self.mock = 0, None, Mock()
+        self._errors = []
 
     @cached_property
     def token(self):
@@ -34,6 +35,7 @@ class Job:
     [
         (lambda job: setattr(job, "rows", [1]), "Job.rows"),
         (lambda job: job.rows.append(1), "Job.rows"),
+        (lambda job: job._errors.append(1), "Job._errors"),
         (lambda job: delattr(job, "rows"), "Job.rows"),
         (lambda job: job.groups["a"].add(1), "Job.groups[...]"),
         (lambda job: setattr(job.totals, "count", 1), "Job.totals.count"),
@@ -66,6 +68,7 @@ def test_failing_step_of_a_synchronous_handler_is_reported(caplog):
 def test_caches_connections_and_mocks_are_not_reported(caplog):
     def use(job):
         job._token, job.connection = job.token, StringIO()
+        job._countries = ["NO"]
         job.mock.charge(1)
 
     async def work() -> None:
@@ -105,3 +108,24 @@ def test_handler_may_modify_an_object_while_steps_use_it(caplog):
         return job.done
 
     assert (run(work), run(work_in_thread), caplog.messages) == (3, 3, [])
+
+
+class Unhashable(type):
+    __hash__ = None
+
+
+class UnboundProxy:
+    @property
+    def __dict__(self):
+        raise RuntimeError("working outside of a request")
+
+
+@pytest.mark.parametrize("make", [Unhashable("Column", (), {}), UnboundProxy])
+def test_object_that_cannot_be_inspected_does_not_fail_the_handler(make, caplog):
+    async def work() -> str:
+        job = Job()
+        job.rows.append(make())
+        await job.apply(id)
+        return "done"
+
+    assert (run(work), caplog.messages) == ("done", [])
