@@ -21,7 +21,7 @@ def watch_flask_context() -> None:
     if flask is None or not flask.has_app_context() or flask.current_app.testing:
         return
     context = flask.globals.app_ctx._get_current_object()
-    original = type(context)
+    original: Any = type(context)
     if original.__module__ == __name__:  # another application is already watching it
         return
 
