@@ -74,11 +74,17 @@ def describe(context: CliContext, name: str, runs: int) -> None:
     def show() -> None:
         definition = document.get("definition")
         fields = definition.items() if isinstance(definition, dict) else ()
+        running = document.get("running_invocations")
         shown = ("status", "next_at", "paused_at", "pause_reason", "running", "queued", "failures")
         emit_facts(
             [
                 ("schedule", name),
                 *((key.replace("_", " "), document[key]) for key in shown if document.get(key)),
+                *(
+                    [("running invocations", ", ".join(map(str, running)))]
+                    if isinstance(running, list)
+                    else []
+                ),
                 *((str(key).replace("_", " "), _text(value)) for key, value in fields),
             ]
         )

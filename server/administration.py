@@ -15,6 +15,7 @@ from perdure.admin.api.deployments import version_checks, version_retirement
 from perdure.admin.api.erasure.node_redaction import follow_missed_erasures
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.forwarding import LeaderForwarder
+from perdure.admin.api.progress.stall_watch import StallWatch
 from perdure.admin.maintenance.checks.scheduling import BackgroundChecks
 from perdure.admin.maintenance.component_problems import count_worker_problems
 from perdure.admin.maintenance.handler_problems import (
@@ -25,6 +26,7 @@ from perdure.admin.maintenance.handler_problems import (
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.admin.maintenance.problems import problems
 from perdure.admin.maintenance.service import MaintenanceService
+from perdure.admin.maintenance.stalls import count_stalls
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.process_stats import read_process
@@ -49,6 +51,7 @@ class Administration:
         self._checks: BackgroundChecks = BackgroundChecks(
             node, lambda id, row: version_checks.read_failure(self.context, id, row)
         )
+        self._stall_watch = StallWatch()
         self._maintenance = MaintenanceService(node, self._read_handlers)
         leaders = self._maintenance.access.leaders
         self._query = QueryService(
@@ -72,6 +75,7 @@ class Administration:
             node.supervisor.start("admin.totals", self.application.poll_totals()),
             node.supervisor.start("admin.versions", version_retirement.poll_forever(context)),
             node.supervisor.start("admin.workers", node.workers.run()),
+            node.supervisor.start("admin.stalls", self._stall_watch.run(context)),
         ]
         if context.cluster.control_plane is not None:
             catching_up = follow_missed_erasures(context)
@@ -120,6 +124,7 @@ class Administration:
             service_waiting=self._count_waiting(),
             host_waiting={each.host: each.count for each in status.findings.handlers.missing_hosts},
             checks=status.findings.handlers.checks,
+            stalled_queues=count_stalls(status.findings.handlers.stalls),
             worker_problems={
                 **count_worker_problems(status.findings.failing),
                 "missing_host": len(status.findings.handlers.missing_hosts),
@@ -179,6 +184,7 @@ class Administration:
             find_missing_hosts(waits),
             checks=self._checks.reports(),
             pauses=self._node.rule_store.ruleset.pauses,
+            stalls=self._stall_watch.stalls,
         )
 
     async def aclose(self) -> None:

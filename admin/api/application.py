@@ -86,6 +86,8 @@ from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.operations import actions, batches, jobs, retries, retry_batches, retry_order
 from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
+from perdure.admin.api.progress import invocations as invocation_progress
+from perdure.admin.api.progress import slot_holders
 from perdure.admin.api.rerun_safety import (
     descendants,
     repeated_calls,
@@ -139,6 +141,8 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *session.ROUTES,
     *overview.ROUTES,
     *in_flight.ROUTES,
+    *invocation_progress.ROUTES,
+    *slot_holders.ROUTES,
     *history.ROUTES,
     *watch.ROUTES,
     *search.ROUTES,

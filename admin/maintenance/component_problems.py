@@ -344,6 +344,7 @@ PARTS = {
         "`perdure invocations list --status ready` shows what they are waiting for. Add workers, "
         "raise their concurrency or invoker.concurrent-invocations-max, or fix the invocations "
         "that are stuck or failing ahead of them",
+        Severity.NOTE,  # A backlog that has stopped moving gets a warning from ``stalls.py``.
     ),
     "issuers": Component(
         _issuers,

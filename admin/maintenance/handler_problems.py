@@ -12,6 +12,7 @@ import msgspec
 from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.checks.problems import check_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.stalls import Stall, stall_problems
 from perdure.core.ids import format_invocation_id
 from perdure.core.timestamps import format_time
 from perdure.engine.tables.ruleset import ServicePause
@@ -67,6 +68,8 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     checks: tuple[CheckReport, ...] = ()
     # The cluster's pauses by target, which can apply to any kind of deployment.
     pauses: dict[str, ServicePause] = {}
+    # The stalled queues, also for any kind of deployment.
+    stalls: tuple[Stall, ...] = ()
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -130,6 +133,7 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
             "longer need it, remove it with `perdure deployments remove`",
         )
     yield from _host_problems(findings.missing_hosts, name)
+    yield from stall_problems(findings.stalls)
     stuck = Counter[str]()
     for each in findings.incompatibilities:
         stuck[each.handler] += each.count

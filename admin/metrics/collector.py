@@ -276,6 +276,14 @@ _WORKERS: tuple[Row[NodeStatistics], ...] = (
         "problem",
     ),
     gauge(
+        "perdure_stalled_queues",
+        "Queues whose work is due, but is behind invocations that have stopped advancing: a "
+        "handler's `slots`, a `pool`, an `object` or a `schedule`. Several nodes can count the "
+        "same handler.",
+        lambda n: sorted(n.stalled_queues.items()),
+        "kind",
+    ),
+    gauge(
         "perdure_host_waiting_invocations",
         "Invocations on this node that are waiting for a host that has no worker for them. "
         f"Reported for the {_HOSTS_MAX} hosts with the longest queues.",

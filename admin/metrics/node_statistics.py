@@ -59,3 +59,5 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     # Invocations waiting for a missing host, keyed by host, with the longest queue first.
     host_waiting: Mapping[str, int] = {}
     checks: tuple[CheckReport, ...] = ()
+    # The number of stalled queues of each kind.
+    stalled_queues: Mapping[str, int] = {}

@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: "{{ $value }} workers of {{ $labels.cluster_name }} have all their slots held by steps that wait for other invocations"
           description: "`perdure cluster status` lists the steps. Make those calls from the handler. To break a deadlock now, cancel the invocations of those steps."
+      - alert: PerdureWorkStalled
+        expr: max by (cluster_name, kind) (perdure_stalled_queues) > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "work in {{ $labels.cluster_name }} is due, but its queue ({{ $labels.kind }}) has stopped moving"
+          description: "`perdure cluster status` shows the queue, and the invocation and step that block it."
       - alert: PerdureStickyHostMissing
         expr: max by (cluster_name) (perdure_worker_problems{problem="missing_host"}) > 0
         for: 10m

@@ -282,6 +282,11 @@ class AttemptStream:
         self.pump()
 
     @property
+    def active_at_ms(self) -> int:
+        """When the attempt last sent or received anything, including a step's progress."""
+        return self.started_at_ms + round((self.last_activity - self._opened) * 1000)
+
+    @property
     def is_only_waiting(self) -> bool:
         """True if the handler has reported what it is waiting for, and has no running step."""
         return not self._has_steps and self.protocol.awaiting_on is not None

@@ -186,4 +186,5 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
         max(at_ms - due_at_ms, 0),
         max(started_at_ms - due_at_ms, 0),
         action.outcome is InvocationOutcome.FAILED,
+        action.outcome is InvocationOutcome.SUCCEEDED,
     )

@@ -51,6 +51,7 @@ class EndedInvocation(msgspec.Struct, frozen=True):
     turn_ms: int
     # An invocation that an operator cancelled or killed doesn't count as failed.
     has_failed: bool
+    has_succeeded: bool = False
 
 
 class Slow(msgspec.Struct, frozen=True):
@@ -76,6 +77,8 @@ class StepSample(msgspec.Struct, frozen=True):
     name: str
     duration_ms: int
     id: InvocationId
+    # False for a wait, and if the invocation didn't succeed, in which case the step may have hung.
+    is_typical: bool
 
 
 class HistoryInterval:
@@ -169,7 +172,8 @@ class HandlerHistory:
         self.samples.append(Sample(ended.at_ms, ended.duration_ms, spent))
         for step in steps[:HISTORY_STEPS_MAX]:
             duration_ms = step.ended_at_ms - step.began_at_ms
-            self.steps.append(StepSample(ended.at_ms, step.name, duration_ms, ended.id))
+            is_typical = ended.has_succeeded and not step.is_wait
+            self.steps.append(StepSample(ended.at_ms, step.name, duration_ms, ended.id, is_typical))
 
 
 class InvocationHistory:
@@ -194,6 +198,20 @@ class InvocationHistory:
         history = self.handlers.get(index) or self._add_handler(index)
         history.fine.interval_at(at_ms).flagged += 1
         history.coarse.interval_at(at_ms).flagged += 1
+
+    def usual_step_ms(self, service: str, handler: str, step: str) -> int:
+        """Returns the median duration of a handler's step, or 0 if there are no samples.
+
+        If ``step`` is empty, the samples of all the handler's steps are used.
+        """
+        durations = sorted(
+            sample.duration_ms
+            for index, history in self.handlers.items()
+            if index[:2] == (service, handler)
+            for sample in history.steps
+            if sample.is_typical and step in ("", sample.name)
+        )
+        return durations[len(durations) // 2] if durations else 0
 
     def _add_handler(self, index: tuple[str, str, str]) -> HandlerHistory:
         if len(self.handlers) >= HISTORY_HANDLERS_MAX:

@@ -61,7 +61,7 @@ def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolS
         if home.leader.is_leading:
             store = home.processor.store
             row = store.pools.get(name.encode()) or Pool()
-            since_ms = _oldest_ms(store, name.encode(), now_ms) if row.waiting else now_ms
+            since_ms = waiting_since_ms(store, name.encode(), now_ms) if row.waiting else now_ms
             limit, waited_ms = (
                 limit_of(store.ruleset, name.encode()),
                 max(now_ms - since_ms, 0),
@@ -70,7 +70,8 @@ def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolS
     return tuple(statistics)
 
 
-def _oldest_ms(store: PartitionStore, pool: bytes, now_ms: int) -> int:
+def waiting_since_ms(store: PartitionStore, pool: bytes, now_ms: int) -> int:
+    """Returns when the oldest invocation in a pool's queues started waiting."""
     times = [now_ms]
     for key, row in store.pools.scan(pool + b"/", _ROWS_MAX):
         if root_of(key) != root_of(pool) or not key.startswith(pool + b"/"):

@@ -66,11 +66,13 @@ def children_of(parent: int) -> list[int]:
 class Server:
     """A ``ServerProcess`` with a user's command line, and blocking calls to its ports."""
 
-    def __init__(self, folder: Path, *options: str, command: str = "server") -> None:
+    def __init__(
+        self, folder: Path, *options: str, command: str = "server", module: str = "perdure"
+    ) -> None:
         self._server = server = ServerProcess(folder.parent)
         server.log_path = folder.parent / f"server-{server.ingress_port}.log"
         server.command = [
-            *(sys.executable, "-m", "perdure", command, "--json", *options),
+            *(sys.executable, "-m", module, command, "--json", *options),
             *("--base-dir", str(folder), "--log-level", "warning"),
             *("--ingress-address", f"127.0.0.1:{server.ingress_port}"),
             *("--admin-address", f"127.0.0.1:{server.admin_port}"),

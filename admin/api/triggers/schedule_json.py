@@ -6,7 +6,7 @@ from msgspec import UNSET
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.schedules import Schedule, ScheduleRun, schedule_key
+from perdure.engine.tables.schedules import Schedule, ScheduleRun, run_suffix, schedule_key
 from perdure.node.schedules.description import (
     CAUSES,
     RUN_STATUSES,
@@ -55,13 +55,14 @@ class ScheduleDetail(ScheduleSummary, kw_only=True):
     """A schedule's full details, including its definition.
 
     The input is omitted for callers without the `read` permission. `failures` counts consecutive
-    failed runs.
+    failed runs. `running_invocations` has the IDs of the runs in progress, however old they are.
     """
 
     definition: ScheduleFields
     created_at: Time
     changed_at: Time
     failures: Count
+    running_invocations: Given[list[str]] = UNSET
 
 
 def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> ScheduleSummary:
@@ -88,12 +89,14 @@ def detail(
     fields = fields_of(row.definition)
     if not has_input:
         fields = msgspec.structs.replace(fields, input=UNSET)
+    runs = (store.schedule_runs.get(schedule_key(name), run_suffix(each)) for each in row.running)
     return ScheduleDetail(
         **msgspec.structs.asdict(summary(store, name, row, run_count)),
         definition=fields,
         created_at=format_time(row.created_at_ms),
         changed_at=format_time(row.changed_at_ms),
         failures=row.failures,
+        running_invocations=[format_invocation_id(run.id) for run in runs if run] or UNSET,
     )
 
 

@@ -357,7 +357,7 @@ def test_broken_part_is_reported_everywhere(
 ) -> None:
     def warnings() -> int:
         text = request(node.node_url, "GET", "/metrics", b"", {}).body.decode()
-        severity = "critical" if part == "split" else "warning"
+        severity = {"split": "critical", "slow queues": "note"}.get(part, "warning")
         found = re.search(rf'^perdure_cluster_problems{{.*"{severity}".*}} (\d+)', text, re.M)
         assert found is not None
         return int(found[1])
