@@ -78,6 +78,7 @@ class EngineInTest:
         self._is_up = asyncio.Event()
         self._storage = MemoryStorage()
         self._dice = random.Random()
+        self._idle_lsns: list[int] = []  # as of the latest check for callers that block a pool
         self._delayed: list[Callable[[], None]] = []
         self._pauses: list[int] = []  # when failing steps are next retried
         self._tasks = set[asyncio.Task[None]]()
@@ -290,6 +291,11 @@ class EngineInTest:
             return True
         if self._node is None or self._quiet is None or self._quiet.done():
             return False
+        partitions = self._node.node.partitions
+        if (lsns := [each.processor.store.applied_lsn for each in partitions]) != self._idle_lsns:
+            self._idle_lsns = lsns
+            if sum(each.leader.invoker.blocking_callers.check_now() for each in partitions):
+                return True
         # Schedules never finish, so they only run while time advances by a limited amount.
         next_event_ms = _next_event_at_ms(
             self._node.node.partitions, self._is_endless, has_schedules=self._until_ms is not None

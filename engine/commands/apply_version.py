@@ -169,6 +169,8 @@ HOST_WAITS = 8
 """An invocation can release its slots in pools and scopes while its host is missing."""
 DISTINCT_SEEDS = 9
 """Runs that reuse an ID get different seeds, even while the partition's time stands still."""
+WAIT_LOOKUPS = 9
+"""Every node answers ``FindWaits``. Records are applied as before."""
 SAGA_HANDLERS = 9
 """A partition remembers which handlers have opened a saga."""
 SIGNALLED_RERUNS = 9

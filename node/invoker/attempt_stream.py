@@ -262,6 +262,10 @@ class AttemptStream:
         self.pump(opening)
 
     @property
+    def flow(self) -> FlowControl | None:
+        return self._row.spec.flow
+
+    @property
     def is_unsent(self) -> bool:
         """True while the request is queued because the workers' connections are full."""
         stream = self._stream

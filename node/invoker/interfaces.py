@@ -22,6 +22,7 @@ from perdure.node.invoker.long_journals import LongJournals
 from perdure.node.invoker.poison_detection import PoisonDetector
 from perdure.node.invoker.receive_budget import ReceiveBudget
 from perdure.node.invoker.retries import RetryState
+from perdure.node.invoker.waits import ReadWaits
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.callee import Resolver
 from perdure.node.registry.catalogue import Catalogue, Route
@@ -248,6 +249,7 @@ class SessionPorts(msgspec.Struct, frozen=True):
     clock: Clock
     entropy: Entropy
     cluster_name: str
+    read_waits: ReadWaits
     additional_headers: tuple[tuple[bytes, bytes], ...] = ()
     frame_bytes_max: int = FRAME_BYTES_MAX
     attempt_stats: AttemptStats = msgspec.field(default_factory=AttemptStats)

@@ -9,7 +9,7 @@ invoker appends the results of attempts to the partition's log.
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 
 import msgspec
 
@@ -19,12 +19,14 @@ from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX, STEPS_END_MS
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Yield
+from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
 from perdure.engine.tables.invoked_index import queue_name, split_queue
 from perdure.engine.tables.ruleset import find_pause
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.backlog import Backlog
+from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.invoker.fair_queue import FairQueue, SlotPool
 from perdure.node.invoker.interfaces import SessionPorts, Workers
@@ -46,6 +48,7 @@ from perdure.node.invoker.session_statistics import (
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
+from perdure.node.invoker.waits import Waits, read_waits
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
 # Maximum number of sessions per partition that may be backing off, in addition to the running ones.
@@ -115,6 +118,7 @@ class Invoker:
         self._paused_scan = PausedQueueScan(ports.store, self._sessions, self._visit_paused)
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
+        self.blocking_callers = BlockingCallers(ports.store, ports.read_waits)
         self._closing: dict[InvocationId, AttemptStream] = {}
         self._counters: dict[InvocationId, tuple[int, int]] = {}
         self._new_attempts: list[AttemptStream] = []
@@ -353,6 +357,15 @@ class Invoker:
         if session is not None and isinstance(session.state, Running) and session.state.permits:
             session.state.permits.on_granted(pool)
 
+    def read_waits(self, ids: Sequence[InvocationId]) -> Waits:
+        """Returns what the given invocations of this partition are waiting for."""
+
+        def reported_wait(id: InvocationId) -> Future | None:
+            session = self._sessions.get(id)
+            return session.attempt.protocol.awaiting_on if session and session.attempt else None
+
+        return read_waits(self._ports.store, ids, reported_wait)
+
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
         """Returns the invocation's current session for status reporting, or None if it has none."""
         return self._sessions.get(invocation)
@@ -462,6 +475,7 @@ class Invoker:
         self._paused_scan.stop()
         self._retry_queue.clear()
         self._reclaimer.stop()
+        self.blocking_callers.stop()
         for session in list(self._sessions.values()):
             session.abort()
         self.delayed_failures.clear()
@@ -684,6 +698,8 @@ class Invoker:
         new_attempts, self._new_attempts = self._new_attempts, []
         for attempt in new_attempts:
             attempt.arm_timer()
+            if not attempt.is_closed and attempt.flow is not None:
+                self.blocking_callers.watch(attempt)
 
 
 def _ignore(outcome: Outcome) -> None:

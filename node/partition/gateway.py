@@ -21,6 +21,7 @@ from perdure.engine.invocations.workflow_uses import group_in_latest_use, resolv
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.waits import Waits, merge_waits
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.pending_admissions import Waiter
 from perdure.node.partition.processor import OnApplied, OnLost, Processor
@@ -194,6 +195,10 @@ class Gateway(Protocol):
         """
         ...
 
+    async def read_waits(self, ids: Sequence[InvocationId]) -> Waits:
+        """Returns what invocations are waiting for. Unavailable partitions are left out."""
+        ...
+
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
         """Returns an invocation's session, for reporting live details such as the attempt count.
 
@@ -277,6 +282,12 @@ class LocalGateway:
     ) -> None:
         on_found(find_holder(self.store(partition_key), digest, workflow))
 
+    async def read_waits(self, ids: Sequence[InvocationId]) -> Waits:
+        groups = group_by_partition(ids, self.partition_count).items()
+        return merge_waits(
+            [self._partitions[at].leader.invoker.read_waits(own) for at, own in groups]
+        )
+
     def store(self, partition_key: int) -> PartitionStore:
         return self._partition_of(partition_key).processor.store
 
@@ -315,6 +326,15 @@ async def propose_and_wait(gateway: Gateway, command: Command, partition_key: in
 
     gateway.propose(command, partition_key, on_applied, on_lost)
     return await applied
+
+
+def group_by_partition(
+    ids: Sequence[InvocationId], partition_count: int
+) -> dict[PartitionId, list[InvocationId]]:
+    groups: dict[PartitionId, list[InvocationId]] = {}
+    for id in ids:
+        groups.setdefault(partition_of(partition_key_of(id), partition_count), []).append(id)
+    return groups
 
 
 def find_holder(

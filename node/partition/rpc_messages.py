@@ -81,6 +81,20 @@ class FindKeyHolder(Request[KeyHolderFound], frozen=True, tag=0x0439):
     workflow: InvocationId | None = None
 
 
+class WaitsFound(Message, frozen=True, tag=0x043A):
+    """Response to ``FindWaits``, with the fields of ``Waits``."""
+
+    pools: tuple[str, ...]
+    invocations: tuple[InvocationId, ...]
+
+
+class FindWaits(Request[WaitsFound], frozen=True, tag=0x043B):
+    """Asks the partition's leader what some of its invocations are waiting for."""
+
+    partition: int
+    invocations: tuple[InvocationId, ...]
+
+
 class Ended(Message, frozen=True, tag=0x0405):
     """Response to ``WatchInvocation``: the result of the invocation."""
 

@@ -31,12 +31,14 @@ from perdure.node.partition.rpc_messages import (
     Ended,
     FindInvocation,
     FindKeyHolder,
+    FindWaits,
     InvocationFound,
     KeyHolderFound,
     MessagesDropped,
     Propose,
     ResultPushed,
     UnwatchInvocation,
+    WaitsFound,
     WatchInvocation,
     encode_outcome,
 )
@@ -68,6 +70,7 @@ class PartitionRpc:
         transport.serve(Propose, self._propose)
         transport.serve(FindInvocation, self._look_up)
         transport.serve(FindKeyHolder, self._look_up_holder)
+        transport.serve(FindWaits, self._read_waits)
         transport.serve(WatchInvocation, self._watch)
         transport.serve(UnwatchInvocation, self._unwatch)
         transport.serve(Deliver, self._deliver)
@@ -168,6 +171,10 @@ class PartitionRpc:
             return KeyHolderFound(holder)
 
         self._replies.start(look(), respond)
+
+    def _read_waits(self, _: Peer, request: FindWaits, respond: Respond) -> None:
+        invoker = self._led(request.partition).leader.invoker
+        respond(WaitsFound(*invoker.read_waits(request.invocations)))
 
     def _watch(self, peer: Peer, request: WatchInvocation, respond: Respond) -> None:
         ticket = peer.writer, request.ticket

@@ -7,7 +7,7 @@ and waits that this node can handle locally don't create a task.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -36,11 +36,12 @@ from perdure.core.limits import (
 )
 from perdure.core.task_set import TaskSet
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import VERSIONS
+from perdure.engine.commands.apply_version import VERSIONS, WAIT_LOOKUPS
 from perdure.engine.commands.commands import Command, Invoke, encode_command
 from perdure.engine.tables.invocations import Invoked, Result
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.waits import Waits, merge_waits
 from perdure.node.partition.gateway import (
     AdviseClient,
     Cancel,
@@ -51,6 +52,7 @@ from perdure.node.partition.gateway import (
     OnHolderFound,
     find_invocation,
     find_led,
+    group_by_partition,
 )
 from perdure.node.partition.leader_directory import Leaders
 from perdure.node.partition.pending_admissions import Waiter
@@ -59,6 +61,7 @@ from perdure.node.partition.rpc_messages import (
     Applied,
     FindInvocation,
     FindKeyHolder,
+    FindWaits,
     Propose,
     ResultPushed,
     UnwatchInvocation,
@@ -81,6 +84,8 @@ from perdure.node.routing.leader_requests import (
 # A leader pushes a result that wasn't ready in time for its response. The caller waits this long
 # before it fetches the result instead, because a push is lost if the session ends.
 ROUTE_PUSHED_RESULT_MS = 2_000
+# Waits are read again every second, so a slow leader is skipped instead of retried.
+_WAITS_TIMEOUT_MS = 500
 
 
 T = TypeVar("T")
@@ -254,6 +259,10 @@ class RoutedGateway:
     ) -> None:
         partition = partition_of(partition_key, self._count)
         self._start(self._look_up_holder(partition, digest, workflow, on_found))
+
+    async def read_waits(self, ids: Sequence[InvocationId]) -> Waits:
+        groups = group_by_partition(ids, self._count).items()
+        return merge_waits([await self._read_waits(*group) for group in groups])
 
     def store(self, partition_key: int) -> PartitionStore:
         return self._local.store(partition_key)
@@ -543,6 +552,20 @@ class RoutedGateway:
             on_found(error)
         else:
             on_found(invocation)
+
+    async def _read_waits(self, partition: PartitionId, ids: Sequence[InvocationId]) -> Waits:
+        if (local := self._led_here(partition)) is not None:
+            return local.leader.invoker.read_waits(ids)
+        node = self._leaders.leader_of(partition)
+        if node is None or node == self._me:
+            return Waits()
+        try:
+            self.check_version(WAIT_LOOKUPS, "lookups of waits")
+            request = FindWaits(partition, tuple(ids))
+            response = await self._transport.request(node, request, _WAITS_TIMEOUT_MS / 1000)
+        except PerdureError:
+            return Waits()
+        return Waits(response.pools, response.invocations)
 
     async def call_leader(
         self,

@@ -56,7 +56,14 @@ class Runtime(ABC):
         self._ports = ports
         self._options = options
         routes = (self._route_message, self._route_applied, self._route_dropped)
-        self._factory = PartitionFactory(identity, ports, options, routes, self._on_durable)
+        self._factory = PartitionFactory(
+            identity,
+            ports,
+            options,
+            routes,
+            self._on_durable,
+            lambda ids: self.gateway.read_waits(ids),
+        )
 
     @abstractmethod
     async def open(self) -> None:

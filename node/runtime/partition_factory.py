@@ -13,6 +13,7 @@ from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.invoker.long_journals import LongJournals
 from perdure.node.invoker.receive_budget import ReceiveBudget
+from perdure.node.invoker.waits import ReadWaits
 from perdure.node.partition.failure_log import FailureLog
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader import Leader
@@ -45,12 +46,14 @@ class PartitionFactory:
         options: RuntimeOptions,
         routes: tuple[RouteMessage, RouteApplied, RouteDropped],
         on_durable: Callable[[PartitionId, int], None],
+        read_waits: ReadWaits,
     ) -> None:
         self._identity = identity
         self._ports = ports
         self._options = options
         self._routes = routes
         self._on_durable = on_durable
+        self._read_waits = read_waits
         self._failure_log = FailureLog()
         self._limiters = ConcurrencyLimiters(unsent_bytes=ports.unsent_bytes)
         self._receive_budget = ReceiveBudget()
@@ -164,6 +167,7 @@ class PartitionFactory:
             entropy=ports.entropy,
             cluster_name=self._identity.cluster,
             installation=self._identity.installation,
+            read_waits=self._read_waits,
             additional_headers=self._options.additional_headers,
             frame_bytes_max=self._options.message_bytes_max + FRAME_BYTES_MAX - MESSAGE_BYTES_MAX,
             long_journals=LongJournals(self._options.journal_entries_max),

@@ -134,6 +134,22 @@ class KeyHolderFound(_message.Message):
     invocation: bytes
     def __init__(self, invocation: _Optional[bytes] = ...) -> None: ...
 
+class FindWaits(_message.Message):
+    __slots__ = ("partition", "invocations")
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    INVOCATIONS_FIELD_NUMBER: _ClassVar[int]
+    partition: int
+    invocations: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, partition: _Optional[int] = ..., invocations: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class WaitsFound(_message.Message):
+    __slots__ = ("pools", "invocations")
+    POOLS_FIELD_NUMBER: _ClassVar[int]
+    INVOCATIONS_FIELD_NUMBER: _ClassVar[int]
+    pools: _containers.RepeatedScalarFieldContainer[str]
+    invocations: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, pools: _Optional[_Iterable[str]] = ..., invocations: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class Target(_message.Message):
     __slots__ = ("service", "handler", "key", "kind")
     SERVICE_FIELD_NUMBER: _ClassVar[int]

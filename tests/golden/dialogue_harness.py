@@ -165,10 +165,14 @@ class DialogueHarness:
             clock=self.clock,
             entropy=self._dice,
             cluster_name="test",
+            read_waits=self._read_waits,
             limiters=ConcurrencyLimiters(busy_max, lambda _: self.unsent_bytes),
             fence=lambda: self.fence,
         )
         self.invoker = self.run_on_loop(lambda: Invoker(self.ports, slots))
+
+    async def _read_waits(self, ids):
+        return self.invoker.read_waits(ids)
 
     # --- The registry -------------------------------------------------------------------------
 

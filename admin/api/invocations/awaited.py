@@ -6,7 +6,6 @@ journal command that it belongs to. Such commands are usually recent, so the jou
 backwards. If a few are still missing after that, they are found by binary search.
 """
 
-from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
 import msgspec
@@ -15,13 +14,13 @@ from msgspec import UNSET
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.core.ids import IdError, InvocationId, format_awakeable_id, format_invocation_id
 from perdure.engine.invocations.journal_commands import attach_target
+from perdure.engine.invocations.journal_view import Journal, completions_of, leaves_of
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.engine.tables.invocations import Target
 from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, is_command
-from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
+from perdure.proto.journal_commands import COMMANDS, type_name
 
 AwaitedKind = Literal["key", "pool", "call", "timer", "awakeable", "promise", "signal", "step"]
 
@@ -29,14 +28,11 @@ AWAITED_MAX = 16
 """The maximum number of awaited items that are listed. A handler may await thousands."""
 
 _ALTERNATIVES_MAX = 2
-# The typical and the maximum number of entries that a binary search reads.
-_PROBES, _PROBES_MAX = 16, 128
+# The typical number of entries that a binary search reads.
+_PROBES = 16
 _ALL = (Combinator.ALL_COMPLETED, Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED)
 # Signals below this index are built in.
 _FIRST_AWAKEABLE = 17
-
-ReadEntry = Callable[[int], Entry | None]
-"""Returns the journal entry at an index."""
 
 
 class AwaitedStep(msgspec.Struct, kw_only=True):
@@ -76,64 +72,6 @@ class Waiting(msgspec.Struct, frozen=True):
     is_sample: bool = False
 
 
-class Journal(msgspec.Struct, frozen=True):
-    """A read-only view of an invocation's journal."""
-
-    id: InvocationId
-    target: Target
-    length: int
-    read: ReadEntry
-    is_complete: Callable[[int], bool]
-    # Returns the invocation ID that a completion reported, or None if it hasn't arrived.
-    callee_of: Callable[[int], InvocationId | None]
-
-    def commands_back(self, entries_max: int) -> Iterator[tuple[int, Entry, Any]]:
-        """Yields ``(index, entry, message)`` for each recent command, newest first.
-
-        Only the last ``entries_max`` journal entries are examined.
-        """
-        for index in range(self.length - 1, max(self.length - 1 - entries_max, 0), -1):
-            entry = self.read(index)
-            if entry is None:
-                return
-            if is_command(entry.type) and entry.type in COMMANDS:
-                message = decode_entry(entry.type, entry.payload)
-                if message is not None:
-                    yield index, entry, message
-
-    def find_command(self, completion: int) -> tuple[int, Entry, Any] | None:
-        """Searches the journal for the command that has the given completion ID.
-
-        Returns ``(index, entry, message)``, or None if it isn't found within ``_PROBES_MAX`` reads.
-
-        Commands appear in order of completion ID, so this is a binary search. However, some entries
-        don't reveal which half to search next, such as the result of an earlier command. Both
-        halves are then kept, so there can be several ranges left to search. The search takes turns
-        reading from the first, the last and the longest of them.
-        """
-        spans = [range(1, self.length)]
-        for probe in range(_PROBES_MAX):
-            if not (spans := [span for span in spans if span]):
-                break
-            at = (0, len(spans) - 1, spans.index(max(spans, key=len)))[probe % 3]
-            span = spans[at]
-            index = span[len(span) // 2]
-            if (entry := self.read(index)) is None:
-                break
-            message: Any = decode_entry(entry.type, entry.payload)
-            before = [*spans[:at], range(span.start, index)]
-            after = [range(index + 1, span.stop), *spans[at + 1 :]]
-            spans = before + after
-            if isinstance(message, pb.NotificationMessage):
-                if message.completion_id >= completion:
-                    spans = before
-            elif message is not None and (ids := _completions_of(entry, message) - {0}):
-                if completion in ids:
-                    return index, entry, message
-                spans = before if max(ids) > completion else after
-        return None
-
-
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
     """Returns the steps, calls and signals that a future is waiting for.
 
@@ -163,12 +101,12 @@ def _name_leaves(
     The list can be shorter than the count. It is capped at ``AWAITED_MAX``, and omits completions
     whose commands weren't found in the journal.
     """
-    completions, signals, names = _leaves(future)
+    completions, signals, names = leaves_of(future)
     awaited = [_awakeable(journal.id, index) for index in sorted(signals)[:AWAITED_MAX]]
     awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
     count = len(completions) + len(signals) + len(names)
     for index, entry, message in journal.commands_back(entries_max) if completions else ():
-        ids = _completions_of(entry, message)
+        ids = completions_of(entry, message)
         if ids & completions:
             completions -= ids
             awaited.append(_begun_by(journal, index, entry, message))
@@ -179,10 +117,6 @@ def _name_leaves(
             if (command := journal.find_command(completion)) is not None:
                 awaited.append(_begun_by(journal, *command))
     return awaited[:AWAITED_MAX], count
-
-
-def _completions_of(entry: Entry, message: Any) -> set[int]:
-    return {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
 
 
 def has_output(journal: Journal, entries_max: int) -> bool:
@@ -278,21 +212,6 @@ def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
     if index < _FIRST_AWAKEABLE:
         return AwaitedStep(kind="signal", name=str(index))
     return AwaitedStep(kind="awakeable", id=format_awakeable_id(id, index))
-
-
-def _leaves(future: Future) -> tuple[set[int], set[int], set[str]]:
-    """Collects everything that a future and its nested futures are waiting for.
-
-    Returns ``(completion IDs, signal numbers, signal names)``. The cancel signal is left out.
-    """
-    completions, signals, names = set[int](), set[int](), set[str]()
-    nodes = [future]
-    for node in nodes:
-        completions.update(node.completions)
-        signals.update(node.signals)
-        names.update(node.names)
-        nodes += node.nested
-    return completions, signals - {CANCEL_SIGNAL}, names
 
 
 def _only_child(future: Future) -> Future | None:

@@ -3,8 +3,6 @@
 A summary combines the data in this node's tables with the in-memory state of current attempts.
 """
 
-from functools import partial
-
 import msgspec
 from msgspec import UNSET
 
@@ -14,7 +12,6 @@ from perdure.admin.api.invocations.attempt_reading import count_attempts, renumb
 from perdure.admin.api.invocations.awaited import (
     AWAITED_MAX,
     AwaitedStep,
-    Journal,
     Waiting,
     awaits_cancelled_call,
     has_output,
@@ -42,7 +39,7 @@ from perdure.core.ids import (
 )
 from perdure.core.limits import INSPECTION_BYTES_MAX
 from perdure.engine.invocations.cancellation import is_cancelling
-from perdure.engine.invocations.coalesced_callers import reported_callee
+from perdure.engine.invocations.journal_view import journal_of
 from perdure.engine.invocations.rerun_cleanup import awaited_cleanups
 from perdure.engine.tables.invocations import (
     Completed,
@@ -54,7 +51,6 @@ from perdure.engine.tables.invocations import (
     Suspended,
     object_of,
 )
-from perdure.engine.tables.journal import Entry, completion_suffix
 from perdure.engine.tables.keys import index_suffix, sequence_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import home_key
@@ -231,7 +227,7 @@ class InvocationReader:
                 waiting=waiting,
                 awaits_cancelled_call=isinstance(row, Suspended | Invoked)
                 and awaits_cancelled_call(
-                    _journal_of(store, id, row, row.progress.journal_length),
+                    journal_of(store, id, row, row.progress.journal_length),
                     waiting,
                     self._entries_max,
                 ),
@@ -320,7 +316,7 @@ def _waiting_of(
             for each in awaited_cleanups(store, id, row.spec, AWAITED_MAX)
         )
         return Waiting(tuple(calls), row.spec.prefix.cleanups, is_all=True)
-    journal = _journal_of(store, id, row, row.progress.journal_length)
+    journal = journal_of(store, id, row, row.progress.journal_length)
     if isinstance(row, Suspended):
         waiting = waiting_for(journal, row.awaiting, entries_max)
         return msgspec.structs.replace(waiting, is_sample=row.resumes_on_failure)
@@ -336,15 +332,4 @@ def _waits_for_cleanup(store: PartitionStore, id: InvocationId, row: Invocation)
     if not isinstance(row, Suspended) or row.progress.cancellation is None:
         return False
     # Any number of results may have arrived since the suspension, so the search starts there.
-    return has_output(_journal_of(store, id, row, row.delivered), ENTRIES_LISTED)
-
-
-def _journal_of(store: PartitionStore, id: InvocationId, row: Invocation, length: int) -> Journal:
-    def read(index: int) -> Entry | None:
-        return store.journal.get(id, index_suffix(index))
-
-    def is_complete(completion: int) -> bool:
-        return store.notifications.get(id, completion_suffix(completion)) is not None
-
-    callee_of = partial(reported_callee, store, id)
-    return Journal(id, row.spec.target, length, read, is_complete, callee_of)
+    return has_output(journal_of(store, id, row, row.delivered), ENTRIES_LISTED)

@@ -20,7 +20,6 @@ from perdure.admin.api.http.json_types import format_time, to_document
 from perdure.admin.api.invocations import invocation_json
 from perdure.admin.api.invocations.awaited import (
     AwaitedStep,
-    Journal,
     Waiting,
     last_steps,
     waiting_for,
@@ -39,6 +38,7 @@ from perdure.core.ids import (
     format_awakeable_id,
     format_invocation_id,
 )
+from perdure.engine.invocations.journal_view import Journal
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (

@@ -298,6 +298,7 @@ class _Generator:
         return self._pick(
             (7, lambda: story),
             (4 * self._has("pooled"), self._stop_in_queue),
+            (2 * self._has("pooled"), self._await_in_own_pool),
             (2, self._call_during_cleanup),
             (1, self._roll_back_writes),
         )
@@ -311,6 +312,13 @@ class _Generator:
         stop = s.Manage(dice.choice(("cancel", "kill")), waiter.token, after=2)
         sender = s.Call(token(), "pooled", (waiter, s.Work(token(), 3)))
         return s.Story(sender, (s.Start(), stop, s.Start(after=self._pause())))
+
+    def _await_in_own_pool(self) -> s.Story:
+        """Awaits a child or a grandchild that needs its caller's slot."""
+        call = s.Call(self._token(), "pooled", (s.Work(self._token()),), is_awaited=True)
+        if self._dice.random() < 0.5:
+            call = s.Call(self._token(), "plain", (call,), is_awaited=True)
+        return s.Story(s.Call(self._token(), "pooled", (call,)), (s.Start(),))
 
     def _call_during_cleanup(self) -> s.Story:
         """Stops the holder of a unique key, and calls again while it may still be winding down."""

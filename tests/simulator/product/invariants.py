@@ -898,6 +898,34 @@ def pools_limit_concurrency(history: History) -> Verdicts:
         )
 
 
+@invariant(
+    "A caller gives up its slot while the call that it awaits is queued in the same pool.",
+    _with_retry_times,
+)
+def callers_make_way(history: History) -> Verdicts:
+    def needs_slot(call: s.Call) -> bool:
+        first = call.body[0] if call.body else None
+        if not isinstance(first, s.Call):
+            return False
+        is_simple = first == s.Call(first.token, first.target, first.body, is_awaited=True)
+        is_relay = first.target == "plain" and needs_slot(first)
+        return is_simple and (first.target == "pooled" or is_relay)
+
+    entries = [
+        event
+        for event in history.find(Kind.ENTERED)
+        if _pool_of(history, history.site_of(event.token)) == "pooled"
+    ]
+    seen = set()
+    for entry, following in pairwise(entries):
+        site, due = history.site_of(entry.token), entry.at + 1 + _SLACK_S
+        is_undisturbed = len(site.story.actions) == 1 and not history.may_be_stopped(site)
+        if entry.token not in seen and is_undisturbed and needs_slot(site.call):
+            is_deploying = _is_deploying(history, entry.at) or _is_deploying(history, due)
+            yield following.at <= due or is_deploying, (entry, following)
+        seen.add(entry.token)
+
+
 def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
     running: list[Execution] = []
     for step in steps:

@@ -39,6 +39,7 @@ from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker import step_owners
+from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.placement import WorkerPlacement
 from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.partition import pending_admissions
@@ -524,6 +525,14 @@ _DECLARATIONS = [
         patch.object(registration, "is_same_declaration", _returning(True)),
         s.Scenario(
             (s.Story(s.Call(1, "tuned"), (s.Start(after=5),)),), (s.Deploy(keeps_version=True),)
+        ),
+    ),
+    Mutation(
+        "callers-make-way",
+        "a leader follows the waits of idle callers",
+        patch.object(BlockingCallers, "watch", _nothing),
+        s.Scenario(
+            (s.Story(s.Call(1, "pooled", (s.Call(2, "pooled", is_awaited=True),)), (s.Start(),)),)
         ),
     ),
     Mutation(
