@@ -48,6 +48,11 @@ class Shop:
         async def queue(order: int) -> None:
             await pack(order, 1)
 
+        @service.handler(pools=Pool("counter", concurrency=1))
+        async def delegate(order: int) -> None:
+            await queue.using(idempotency_key=str(order))(order)  # the key picks the partition
+
+        self.delegate = delegate
         self.buy, self.queue, self.app = buy, queue, App(service)
 
 
@@ -87,6 +92,16 @@ def test_operations_reach_all_partitions() -> None:
         await client.erase(labels={"shop": "tea"})
         assert not await client.list()
         assert (await backend.admin("GET", "/services/Unknown"))[0] == 404
+
+    play(backend, shop, scenario)
+
+
+def test_callers_make_way_for_children_on_other_nodes() -> None:
+    backend, shop = make_backend(), Shop()
+
+    async def scenario() -> None:
+        calls = (backend.client().call(shop.delegate, order) for order in range(6))
+        await asyncio.wait_for(asyncio.gather(*calls), 15)
 
     play(backend, shop, scenario)
 

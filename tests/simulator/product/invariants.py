@@ -909,7 +909,7 @@ def callers_make_way(history: History) -> Verdicts:
             return False
         is_simple = first == s.Call(first.token, first.target, first.body, is_awaited=True)
         is_relay = first.target == "plain" and needs_slot(first)
-        return is_simple and (first.target == "pooled" or is_relay)
+        return is_simple and (first.target in _pooled_targets(history.setup) or is_relay)
 
     entries = [
         event
