@@ -229,8 +229,10 @@ async def _serve(
     from perdure.admin.metrics.listener_statistics import Listener
     from perdure.embed.engine import ConfiguredEngine
     from perdure.sdk.api.resources import close_resources
+    from perdure.sdk.runtime.slots import size_default_executor
     from perdure.sdk.serving.sample_call import sample_call
 
+    size_default_executor(asyncio.get_running_loop())
     engine = ConfiguredEngine(options.config, app)
     for name, number in zip((Listener.INGRESS, Listener.ADMIN), options.ports, strict=False):
         engine._shared[name] = socket(fileno=number)

@@ -6,6 +6,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from perdure.sdk.api.resources import close_resources
+from perdure.sdk.runtime.slots import size_default_executor
 
 T = TypeVar("T")
 
@@ -18,6 +19,7 @@ class ThreadRunner:
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()
+        size_default_executor(self.loop)
         self._thread = threading.Thread(target=self.loop.run_forever, name=name, daemon=True)
         self._thread.start()
 

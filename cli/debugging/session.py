@@ -21,6 +21,7 @@ from perdure.embed.check.reproduction import Replay
 from perdure.sdk.api.steps import Step
 from perdure.sdk.errors import UndecodablePayload
 from perdure.sdk.runtime.causes import find_root, name_error
+from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serialization.payloads import ENCRYPTED, TOKEN
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.halting import CannotReplay
@@ -73,6 +74,7 @@ class Session:
 
         # `asyncio.run` would take over Ctrl-C, which the prompt needs.
         loop = asyncio.new_event_loop()
+        size_default_executor(loop)
         try:
             return loop.run_until_complete(self.replay.run(halt))
         except CannotReplay as error:

@@ -19,6 +19,7 @@ from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.api.streams import StreamWriter, stand_in_writer
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serialization.copies import copy_call
 from perdure.sdk.serialization.untyped import encode_message
 from perdure.sdk.serving.inspection.recorder import ReplayedCommand
@@ -120,6 +121,7 @@ def _call(command: ReplayedCommand) -> Any:
 
 
 async def _finish(work: Any) -> Any:
+    size_default_executor(asyncio.get_running_loop())
     try:
         return await work
     finally:

@@ -14,6 +14,7 @@ from typing import TypeVar
 from unittest import mock
 
 from perdure.core.clock import SystemClock
+from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serialization.frozen_dates import FREEZEGUN
 
 T = TypeVar("T")
@@ -112,6 +113,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ) -> None:
         super().__init__(_IdleSelector(clock, is_working, on_idle))
         self._virtual_clock = clock
+        size_default_executor(self)
 
     def time(self) -> float:
         return self._virtual_clock.monotonic()

@@ -4,10 +4,14 @@ import asyncio
 import os
 from collections import Counter, OrderedDict
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from perdure.core.limits import FREE_SLOTS_MAX, STEP_THREADS_MAX
+from perdure.sdk.own_log import log as _log
 
 CONCURRENCY_VARIABLE = "PERDURE_CONCURRENCY"
+MANY_STEPS = 200  # twice the connections that httpx and PostgreSQL allow by default
 
 
 def configured_concurrency() -> int | None:
@@ -28,6 +32,12 @@ def configured_concurrency() -> int | None:
 
 def thread_limit() -> int:
     return max(STEP_THREADS_MAX, configured_concurrency() or 0)
+
+
+def size_default_executor(loop: asyncio.AbstractEventLoop) -> None:
+    """Gives ``asyncio.to_thread`` as many threads as synchronous steps have."""
+    with suppress(ValueError):  # loading the program reports an invalid limit
+        loop.set_default_executor(ThreadPoolExecutor(thread_limit(), "asyncio"))
 
 
 class Limit:
@@ -71,10 +81,22 @@ class Slots:
         self.thread_queue = OrderedDict[asyncio.Future[None], None]()
         # Called whenever a step releases a slot or stops waiting for one.
         self.on_release: Callable[[], None] | None = None
+        self.has_warned = False
 
     def for_handler(self, service: str, concurrency: int | None) -> "HandlerSlots":
         limit = self.services.setdefault(service, Limit(concurrency, f"service {service}"))
         return HandlerSlots(self, limit)
+
+    def warn_if_unlimited(self) -> None:
+        """Warns once if many async steps are running that nothing limits."""
+        unlimited = sum(each.running for each in self.services.values() if each.size is None)
+        if self.total.size is None and unlimited - self.threads.running >= MANY_STEPS:
+            self.has_warned = True
+            _log.warning(
+                "%d async steps are running with no per-worker limit, which can exhaust a "
+                "connection pool. Set --concurrency, PERDURE_CONCURRENCY or Service(concurrency=)",
+                MANY_STEPS,
+            )
 
     def hand_over(self) -> None:
         """Gives free slots to the steps that have waited longest."""
@@ -203,6 +225,8 @@ class HandlerSlots:
         self._total.running += 1
         self._service.running += 1
         self.threads.running += in_thread
+        if self._total.running >= MANY_STEPS and not self._slots.has_warned:
+            self._slots.warn_if_unlimited()
         return True
 
     def release(self, in_thread: bool, turn: "asyncio.Future[None] | None") -> None:

@@ -5,6 +5,7 @@ import base64
 from functools import partial
 from typing import Any
 
+from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.web.buffered_response import fetch
@@ -30,6 +31,7 @@ class Function:
 
     def __init__(self, app: App) -> None:
         self._runner = asyncio.Runner()
+        size_default_executor(self._runner.get_loop())
         self._server = InProcessServer(Endpoint(app))
 
     def __call__(self, event: Event, context: Any) -> Event:

@@ -30,7 +30,7 @@ from perdure.core.variables import find_node_variables
 from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
-from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
+from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE, size_default_executor
 from perdure.sdk.serving import workers
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.connecting import Connector, Program, check_url
@@ -283,6 +283,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 async def _serve_to_end(serving: Coroutine[Any, Any, None]) -> None:
+    size_default_executor(asyncio.get_running_loop())
     try:
         await serving
     finally:

@@ -30,6 +30,7 @@ from perdure.core.executor import start_thread
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.propagation import set_variables
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
+from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
@@ -249,6 +250,7 @@ async def _await(work: Coroutine[Any, Any, Any], job: Job, step: _Step) -> Any:
             task.cancel()
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, cancel)
+    size_default_executor(asyncio.get_running_loop())
     return await work
 
 
