@@ -1,7 +1,9 @@
 """Selects invocations by ID or by filter, and applies bulk operations to them."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import cast
 
 import click
@@ -11,6 +13,7 @@ from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.labels import check_label, format_labels, parse_labels
+from perdure.core.left_out import LEFT_OUT_COUNT_MAX, explain_left_out, left_out_statuses
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.status_words import SYNONYMS, resolve_synonyms
 
@@ -41,6 +44,7 @@ ELIGIBLE = {
     "purge-journal": ("completed",),
     "pause": ("invoked", "suspended"),
     "resume": ("paused", "backing-off"),
+    "start": ("scheduled",),
 }
 # Notes for commands that take effect asynchronously, after the node has accepted them.
 PENDING = {
@@ -197,6 +201,28 @@ def make_selection(
     return Selection(ids=ids, query=query)
 
 
+def report_left_out(context: CliContext, verb: str, selection: Selection) -> dict[str, int]:
+    """Prints how many matches a command doesn't apply to and why. Returns the counts by status."""
+    query = selection.query
+    selected = query.get("status", "completed" if "result" in query else "")
+    statuses = left_out_statuses(
+        _expand(ELIGIBLE[verb]), _expand(filter(None, selected.split(",")))
+    )
+    if not (selection.is_filter and statuses):
+        return {}
+    others = Selection(ids=(), query={**query, "status": ",".join(statuses)})
+    rows = islice(others.find_rows(context, verb), LEFT_OUT_COUNT_MAX)
+    counts = Counter(str(row["status"]) for row in rows)
+    for status, count in counts.most_common():
+        reason = explain_left_out(verb, status, counts.total() == LEFT_OUT_COUNT_MAX)
+        print_message(f"{count} skipped: {reason}.")
+    return counts
+
+
+def report_empty(verb: str, left_out: dict[str, int]) -> None:
+    print_message(f"{verb}: nothing was changed" if left_out else "No matching invocations.")
+
+
 def preview(context: CliContext, verb: str, selection: Selection) -> None:
     """Lists the invocations that a command would affect. It only reads, whatever the release."""
     rows: list[Document] = []
@@ -204,8 +230,9 @@ def preview(context: CliContext, verb: str, selection: Selection) -> None:
         rows.append(context.client.get(path_to("/perdure/invocations", id), {"limit": "1"}))
     if selection.is_filter:
         rows += selection.find_rows(context, verb)
-    eligible = {status for name in ELIGIBLE[verb] for status in _GROUPS.get(name, (name,))}
+    eligible = _expand(ELIGIBLE[verb])
     ids = [str(row["id"]) for row in rows if row["status"] in eligible]
+    report_left_out(context, verb, selection)
     show_preview(context, verb, ids, len(rows))
 
 
@@ -231,11 +258,14 @@ def act_on_matching(
     If the node rejects any of them, the rest are still processed and the command exits with code 1.
     Invocations that have finished or expired since they were selected don't count as failures.
     """
+    # With --status, every match is tried, and the node explains each rejection.
+    left_out = {} if "status" in selection.query else report_left_out(context, verb, selection)
+    summary: Document = {"operation": verb, **({"left_out": left_out} if left_out else {})}
     ids = selection.find(context, verb)
     if not ids:
         context.emit(
-            {"operation": verb, "succeeded": [], "failed": []},
-            lambda: print_message("No matching invocations."),
+            {**summary, "succeeded": [], "failed": []},
+            lambda: report_empty(verb, left_out),
         )
         return
     what = ids[0] if len(ids) == 1 else f"{len(ids)} invocations"
@@ -263,10 +293,14 @@ def act_on_matching(
         if succeeded and verb in PENDING:
             print_message(PENDING[verb])
 
-    document: Document = {"operation": verb, "succeeded": succeeded, "failed": failed}
+    document: Document = {**summary, "succeeded": succeeded, "failed": failed}
     context.emit({**document, "finished": finished} if finished else document, show)
     if failed:
         raise click.exceptions.Exit(1)
+
+
+def _expand(statuses: Iterable[str]) -> set[str]:
+    return {status for name in statuses for status in _GROUPS.get(name, (name,))}
 
 
 def _has_finished(refusal: Document) -> bool:

@@ -23,6 +23,8 @@ from perdure.cli.invocation_selection import (
     make_selection,
     matching_rows,
     preview,
+    report_empty,
+    report_left_out,
     selection_options,
     show_preview,
 )
@@ -56,7 +58,7 @@ from perdure.core.host_names import normalize_host
 
 _ACCEPTED = 202
 # These commands ask for confirmation only if invocations are selected with filters.
-_UNCONFIRMED = ("pause",)
+_UNCONFIRMED = ("pause", "start")
 # A started invocation returns to "inboxed" while it waits for a concurrency or rate limit.
 _STARTED = ("invoked", "suspended", "paused", "inboxed")
 _LIMIT = 50
@@ -78,8 +80,8 @@ _ENTRY_COLUMNS = ("index", "type", "name", "size", "appended_at")
 def invocations() -> None:
     """Inspect and manage invocations.
 
-    The cancel, kill, pause, resume, retry, purge and purge-journal commands accept several ids. If
-    one id is rejected, the others are still processed and the command exits with code 1.
+    The cancel, kill, pause, resume, start, retry, purge and purge-journal commands accept several
+    ids. If one id is rejected, the others are still processed and the command exits with code 1.
 
     Instead of ids, you can pass filters such as --service, --status and --label. The command then
     shows how many invocations match and asks for confirmation. Invocations that finish in the
@@ -495,8 +497,23 @@ def purge_journal(
 def pause(
     context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
 ) -> None:
-    """Pause invocations after their current step."""
+    """Pause invocations after their current step.
+
+    Pending and scheduled invocations are skipped. To hold those too, use `perdure services pause`.
+    """
     _act("pause", "Pause {}?", context, make_selection(**chosen), yes, dry_run)
+
+
+@invocations.command()
+@selection_options
+@dry_run_option
+@confirm_option
+@admin_options
+def start(
+    context: CliContext, yes: bool, dry_run: bool, **chosen: Unpack[SelectionOptions]
+) -> None:
+    """Start delayed invocations now, instead of at their scheduled time."""
+    _act("start", "Start {} now?", context, make_selection(**chosen), yes, dry_run)
 
 
 @invocations.command()
@@ -530,9 +547,10 @@ def resume(
     if dry_run:
         preview(context, "resume", selection)
     elif accept_arguments:
+        left_out = report_left_out(context, "resume", selection)
         ids = selection.ids or tuple(selection.find(context, "resume"))
         if not ids:
-            print_message("No matching invocations.")
+            report_empty("resume", left_out)
         elif selection.is_filter:
             confirm(f"Resume {_count(ids)}, even if steps would get the wrong results?", yes)
         _each(context, "resume", ids, {**query, "accept_arguments": "true"})
@@ -579,7 +597,7 @@ def move(
             confirm(f"Move {_count(ids)} away from {source}?", yes)
         else:
             print_message(f"Host {source} has no in-flight invocations.")
-    _each(context, "move", ids, {"host": to} if to else {}, "/perdure/invocations")
+    _each(context, "move", ids, {"host": to} if to else {})
 
 
 def _on_host(context: CliContext, host: str) -> Iterator[str]:
@@ -670,9 +688,9 @@ def _each(
     operation: str,
     ids: tuple[str, ...],
     query: dict[str, str],
-    root: str = "/invocations",
 ) -> None:
     """Applies an operation to each invocation, then exits with code 1 if any was rejected."""
+    root = "/perdure/invocations" if operation in ("move", "start") else "/invocations"
     succeeded: list[str] = []
     accepted: set[str] = set()
     failed: list[Document] = []

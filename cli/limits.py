@@ -5,6 +5,7 @@ import click
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
 from perdure.cli.output import emit_facts, emit_rows, print_message
+from perdure.core.left_out import NEW_LIMIT_NOTICE
 
 _PATH = "/perdure/limits"
 _MEMBERS = f"{_PATH}/members"
@@ -87,7 +88,13 @@ def set_(
     if description is not None:
         rule["description"] = description
     document = context.client.request("PUT", _PATH, rule).document
-    context.emit(document, lambda: _emit_rules([document]))
+
+    def show_rule() -> None:
+        _emit_rules([document])
+        if given.keys() & {"concurrency", "rate"} and not disabled:
+            print_message(NEW_LIMIT_NOTICE)
+
+    context.emit(document, show_rule)
 
 
 @limits.command()

@@ -104,6 +104,16 @@ def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPo
     return by_handler
 
 
+def declared_pools(registry: Registry) -> dict[str, set[str]]:
+    """Maps every ``Service/handler`` to the pools that its code declares."""
+    return {
+        f"{name}/{handler.name}": set[str]().union(*_read_declared(handler).values())
+        for name in registry.latest
+        if (service := registry.service(name)) is not None
+        for handler in service.handlers.values()
+    }
+
+
 def check_declared(services: Iterable[Service]) -> None:
     """Validates the pools declared by services that are being registered.
 

@@ -4,10 +4,12 @@ import asyncio
 
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataConflict, MetadataUnavailable, Unprocessable
+from perdure.core.left_out import NEW_POOL_NOTICE
 from perdure.core.limits import REGISTER_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.config.declared_limits import declared_rules, with_defaults
+from perdure.node.registry.pool_members import declared_pools
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.store import RuleStore, StartTask
@@ -30,6 +32,7 @@ class LimitDefaults:
         self._clock = clock
         self._start_task = start_task
         self._declared: dict[str, Rule] | None = None  # None until the registry is loaded
+        self._pools = declared_pools(registry.registry)
         self._is_repairing = False
 
     def start(self) -> None:
@@ -40,6 +43,7 @@ class LimitDefaults:
         self._rules.add_defaults = self._add_to
         self._registry.after_change = self._write
         self._registry.on_change(self._read_declarations)
+        self._registry.on_change(self._warn_of_new_pools)
         self._rules.on_change(self._repair_if_outdated)
 
     def _read_declarations(self) -> None:
@@ -48,6 +52,12 @@ class LimitDefaults:
             if rule.description and rule != known.get(pattern):
                 log.warning("pools.declarations.differ", pool=pattern, services=rule.declared_by)
         self._repair_if_outdated()
+
+    def _warn_of_new_pools(self) -> None:
+        known, self._pools = self._pools, declared_pools(self._registry.registry)
+        for handler, pools in self._pools.items():
+            for pool in sorted(pools - known.get(handler, pools)):  # a new handler has no calls
+                log.warning("pools.joined", handler=handler, pool=pool, note=NEW_POOL_NOTICE)
 
     def _add_to(self, ruleset: Ruleset) -> Ruleset:
         if self._declared is None:

@@ -71,7 +71,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class RetryNote(msgspec.Struct, frozen=True):
-    """A group of invocations that a bulk retry skipped, or warns about, for the same reason.
+    """A group of invocations that a bulk operation skipped, or warns about, for the same reason.
 
     Attributes:
         code: A stable name for the reason, such as ``"handled"``.
@@ -95,11 +95,10 @@ class BulkResult(msgspec.Struct, frozen=True):
 
     Attributes:
         done: The number of invocations that were changed.
-        skipped: The number of invocations that ``retry`` skipped, for example because they had
-            already been retried.
+        skipped: The number of invocations that were left out, for example because of their status.
         failed: The number of invocations that couldn't be changed.
         failures: The errors, with one ``Refusal`` per reason.
-        skips: Why ``retry`` skipped invocations, with one ``RetryNote`` per reason.
+        skips: Why invocations were skipped, with one ``RetryNote`` per reason.
         warnings: The risks in the retries that were started.
         has_more: Whether a dry run ran out of time, in which case the counts are lower bounds.
     """
@@ -314,7 +313,8 @@ class Selection:
 def _read_preview(verb: str, content: bytes) -> BulkResult:
     preview = msgspec.json.decode(content, type=_Preview)
     if verb != "retry":
-        return BulkResult(preview.count, 0, 0, [], has_more=preview.has_more)
+        skipped = sum(each.count for each in preview.skips)
+        return BulkResult(preview.count, skipped, 0, [], preview.skips, has_more=preview.has_more)
     if preview.retry is None:
         raise TerminalError("a dry run of retry() requires perdure 0.8 or later", code=501)
     return preview.retry
@@ -343,6 +343,7 @@ class _Preview(msgspec.Struct):
     count: int
     has_more: bool
     retry: BulkResult | None = None
+    skips: list[RetryNote] = []
 
 
 class _Failure(msgspec.Struct):

@@ -267,6 +267,26 @@ def test_invocations_that_finish_after_their_selection_are_not_failures(
     assert shop.type("invocations", "cancel", "--status", "completed", "--yes").code == 1
 
 
+def test_delayed_calls_are_skipped_by_pause_and_can_be_started(shop: Shop) -> None:
+    first, second = (shop.call("/Greeter/wait/send?delay=1h", None)["invocationId"] for _ in "ab")
+    words = ("--service", "Greeter", "--handler", "wait", "--yes")
+    done = shop.type("invocations", "pause", *words, "--json")
+    assert done.json["left_out"]["scheduled"] == 2 and "perdure services pause" in done.err
+    assert "perdure services pause" in shop.type("invocations", "pause", first).err
+    assert shop.type("invocations", "start", first).code == 0
+    assert shop.type("invocations", "start", first).code == exit_codes.FAILED
+    assert shop.type("invocations", "start", *words, "--json").json["succeeded"] == [second]
+    assert shop.describe(second)["status"] != "scheduled"
+    assert shop.type("invocations", "kill", first, second, "--yes").code == 0
+
+
+def test_new_pool_says_that_it_misses_the_backlog(shop: Shop) -> None:
+    assert "already accepted" in shop.type("limits", "join", "Greeter/wait", "@new").err
+    assert "perdure services pause" in shop.type("limits", "set", "@new", "--concurrency", "0").err
+    assert shop.type("limits", "leave", "Greeter/wait", "@new").code == 0
+    assert shop.type("limits", "remove", "@new").code == 0
+
+
 def test_change_all_matching_invocations(shop: Shop) -> None:
     sent = sorted(shop.send("/Greeter/wait") for _ in range(3))
     words = ("--service", "Greeter", "--handler", "wait")
@@ -279,9 +299,10 @@ def test_change_all_matching_invocations(shop: Shop) -> None:
         shop.wait_status(invocation, "paused")
     done = shop.type("invocations", "resume", *words, "--deployment", "latest", "--yes")
     assert (done.code, "resume: 3 of 3 done" in done.err) == (0, True)
-    assert "No matching invocations." in shop.type("invocations", "resume", *words, "--yes").err
+    assert "skipped: resume doesn't" in shop.type("invocations", "resume", *words, "--yes").err
     assert shop.type("invocations", "kill", *words, "--yes").code == 0
     shop.wait(lambda: [shop.describe(id)["status"] for id in sent], ["completed"] * 3)
+    assert "No matching invocations." in shop.type("invocations", "resume", *words, "--yes").err
     assert shop.type("invocations", "purge-journal", sent[0], "--yes").code == 0
     assert shop.describe(sent[0])["journal_length"] == 0
     completed = ("--status", "completed", *words, "--yes", "--json")

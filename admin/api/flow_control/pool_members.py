@@ -4,6 +4,7 @@ from perdure.admin.api.flow_control.limit_json import PoolMember, member_from, p
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
+from perdure.core.left_out import NEW_POOL_NOTICE
 from perdure.engine.commands.apply_version import SHARED_POOLS
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.memberships import name_of, put_membership, remove_membership
@@ -35,6 +36,8 @@ async def join_pool(context: Context, request: Request) -> PoolMember:
         return forward_events(ruleset, pools_in_effect(catalogue.registry, ruleset), catalogue)
 
     ruleset = await context.rule_store.change(join)
+    if not membership.disabled:
+        request.warnings.append(NEW_POOL_NOTICE)
     name = name_of(membership.handlers.strip(), membership.pool.strip())
     return pool_member(ruleset.memberships[name])
 

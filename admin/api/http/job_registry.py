@@ -14,6 +14,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time
 from perdure.core.errors import PerdureError, TooManyRequests
+from perdure.core.left_out import UNFINISHED
 from perdure.core.limits import JOBS_RUNNING_MAX
 from perdure.core.structured_logging import logger
 
@@ -42,11 +43,10 @@ Verb = Literal[
 ]
 JobState = Literal["running", "done", "stopped", "failed"]
 
-_UNFINISHED = ("scheduled", "pending", "ready", "running", "backing-off", "suspended", "paused")
 FITTING: dict[Verb, tuple[str, ...]] = {
-    "cancel": _UNFINISHED,
-    "kill": _UNFINISHED,
-    "signal": _UNFINISHED,
+    "cancel": UNFINISHED,
+    "kill": UNFINISHED,
+    "signal": UNFINISHED,
     "pause": ("ready", "running", "backing-off", "suspended"),
     "resume": ("paused", "backing-off"),
     "start": ("scheduled",),
@@ -70,7 +70,7 @@ class JobFailure(msgspec.Struct, kw_only=True):
 
 
 class JobNote(msgspec.Struct, kw_only=True):
-    """One reason why a retry skipped invocations, or one warning about those that it retried.
+    """One reason why a job skipped invocations, or one warning about those that it retried.
 
     - `ids` lists up to 1,000 of the `count` invocations.
     - `needs_review` is true if work has been left undone.
@@ -90,7 +90,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
 
     - `total` is the number of invocations that matched when the job started. It is a lower bound if
       `has_more` is true.
-    - `skipped` counts the invocations that a retry left alone, and `skips` says why.
+    - `skipped` counts the invocations that the job left alone, and `skips` says why.
     - `failed_ids` lists up to 1,000 invocations for which the operation was rejected. You can pass
       them to another job.
     - `error` is set if the job ended early, and explains why.

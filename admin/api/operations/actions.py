@@ -40,6 +40,7 @@ from perdure.core.ids import (
     make_invocation_id,
     partition_key_of,
 )
+from perdure.core.left_out import PAUSE_ADVICE
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.apply_version import LIFECYCLE, RERUNS_KEEP_CANCELLATION, RUNS
@@ -601,6 +602,7 @@ def _rejection(target: InvocationId, verb: str, verdict: OperatorResult) -> Perd
         case _:
             return Conflict(
                 f"{text} has not started yet: {verb} applies only to invocations that have started"
+                + (f". {PAUSE_ADVICE}" if verb == "pause" else "")
             )
 
 

@@ -13,6 +13,7 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, ForwardRequest, by_partition_parameter
 from perdure.admin.api.http.job_registry import (
     FITTING,
+    JOB_FAILED_IDS_MAX,
     JOB_INVOCATIONS_PER_STEP,
     Apply,
     Job,
@@ -62,6 +63,7 @@ from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId
+from perdure.core.left_out import LEFT_OUT_COUNT_MAX, explain_left_out, left_out_statuses
 from perdure.core.limits import JOB_IDS_MAX
 from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.authenticator import require_any_target
@@ -72,9 +74,8 @@ from perdure.node.partition.change_feed import Topic
 
 # Number of invocations that a job reads at a time.
 JOB_PAGE_ROWS = 1_000
-# How long a preview counts matches, and how many rows it checks for ineligible invocations.
+# How long a preview counts matches.
 JOB_PREVIEW_MS_MAX = 2_000
-JOB_PREVIEW_ROWS_MAX = 1_000
 
 
 _JOBS_AT = "/perdure/jobs"
@@ -142,8 +143,8 @@ class JobPreview(msgspec.Struct, kw_only=True):
     counting stopped early.
 
     The operation may not apply to every selected invocation. For example, a completed invocation
-    can't be cancelled. `left_out` counts such invocations by status. If the job selects by filter,
-    these counts cover only the newest matches.
+    can't be cancelled. `left_out` counts such invocations by status, up to 10,000, and `skips`
+    explains them. Completed invocations are counted only if they were selected explicitly.
     """
 
     count: Count
@@ -151,6 +152,7 @@ class JobPreview(msgspec.Struct, kw_only=True):
     services: list[ServiceCount]
     sample: list[Invocation]
     left_out: dict[str, Count]
+    skips: list[JobNote] = []
     retry: Given[RetryForecast] = msgspec.UNSET
 
 
@@ -226,13 +228,17 @@ async def create_job(context: Context, request: Request) -> Response:
     if body.verb == "purge":
         await purge_selected(context, request.caller, body.filter)
     now_ms = context.clock.now_ms()
+    skips = [] if body.ids else [*preview.skips]  # a job tries every ID, and reports the failures
+    skipped = sum(each.count for each in skips)
     status = JobStatus(
         id=f"job_{partition}_{ulid(now_ms, context.entropy):x}",
         verb=body.verb,
         filter=body.filter,
         state="running",
         started_at=format_time(now_ms),
-        total=preview.count,
+        total=preview.count + skipped,
+        skipped=skipped,
+        skips=skips,
         has_more=preview.has_more,
         failures=[],
         failed_ids=[],
@@ -371,23 +377,18 @@ async def _preview(
 ) -> JobPreview:
     """Counts the invocations that a job would affect, within a time limit."""
     loop = asyncio.get_running_loop()
+    left_out, has_more_left_out = await _find_left_out(context, body, viewer)
     deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
     invocations: list[msgspec.Raw] = []
-    left_out: Counter[str] = Counter()
     cursor: str | None = None
     if body.ids:
         rows, _ = await read_by_id(context, [parse_invocation(id) for id in body.ids], viewer)
         for row in rows.values():
-            status = _decode_row(encoded := msgspec.Raw(msgspec.json.encode(row))).status
-            if status in FITTING[body.verb]:
+            brief = _decode_row(encoded := msgspec.Raw(msgspec.json.encode(row)))
+            if brief.status in FITTING[body.verb]:
                 invocations.append(encoded)
             else:
-                left_out[status] += 1
-    elif body.filter.get(STATUS.name):
-        shown = {**body.filter, LIMIT.name: str(JOB_PREVIEW_ROWS_MAX)}
-        page = await _read_page(context, shown, viewer)
-        others = (_decode_row(row).status for row in page.invocations)
-        left_out.update(status for status in others if status not in FITTING[body.verb])
+                left_out.append(brief)
     while query is not None:
         page = await _read_page(context, query, viewer, cursor)
         invocations += page.invocations
@@ -395,13 +396,48 @@ async def _preview(
         if cursor is None or loop.time() >= deadline:
             break
     services = Counter(_decode_row(row).service for row in invocations)
+    counts = Counter(row.status for row in left_out)
+    skips = [
+        JobNote(
+            code=status,
+            reason=explain_left_out(body.verb, status, has_more_left_out),
+            count=count,
+            ids=[row.id for row in left_out if row.status == status][:JOB_FAILED_IDS_MAX],
+        )
+        for status, count in counts.most_common()
+    ]
     return JobPreview(
         count=len(invocations),
         has_more=cursor is not None,
         services=[ServiceCount(*each) for each in services.most_common()],
         sample=cast("list[Invocation]", invocations[:_SAMPLE_COUNT]),
-        left_out=dict(left_out),
+        left_out=dict(counts),
+        skips=skips,
     )
+
+
+async def _find_left_out(
+    context: Context, body: JobRequest, viewer: Caller | None
+) -> tuple[list[_Row], bool]:
+    """Returns a filter's matches that have an unsuitable status, and whether there may be more."""
+    criteria = filter_of(_list_request(body.filter), context.clock.now_ms())
+    selected = criteria.statuses if body.filter.get(STATUS.name) else None
+    if not selected and (body.verb == "retry" or body.filter.get(RESULT.name)):
+        selected = frozenset({"completed"})
+    statuses = left_out_statuses(FITTING[body.verb], selected)
+    if body.ids or not statuses:
+        return [], False
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
+    query = {**body.filter, STATUS.name: ",".join(statuses)}
+    rows: list[_Row] = []
+    cursor = None
+    while True:
+        page = await _read_page(context, query, viewer, cursor)
+        rows += map(_decode_row, page.invocations)
+        cursor = page.cursor
+        if cursor is None or len(rows) >= LEFT_OUT_COUNT_MAX or loop.time() >= deadline:
+            return rows, cursor is not None
 
 
 async def _apply(

@@ -51,6 +51,19 @@ def test_job_resumes_all_paused(server: RunningNode) -> None:
     assert wait_end(server, killed["id"])["done"] == len(ids)
 
 
+def test_job_reports_what_it_left_out(server: RunningNode) -> None:
+    ids = [server.send("/Keyed/left-out/hold/send?delay=1h") for _ in range(3)]
+    selected = {"service": "Keyed", "key": "left-out"}
+    assert create(server, "pause", filter=selected, dry_run=True)["left_out"] == {"scheduled": 3}
+    ended = wait_end(server, create(server, "pause", filter=selected)["id"])
+    assert (ended["total"], ended["done"], ended["skipped"]) == (3, 0, 3)
+    (note,) = ended["skips"]
+    assert sorted(note["ids"]) == sorted(ids) and "perdure services pause" in note["reason"]
+    killed = wait_end(server, create(server, "kill", filter=selected)["id"])
+    assert (killed["done"], killed["skipped"]) == (3, 0)
+    assert create(server, "pause", filter=selected, dry_run=True)["skips"] == []
+
+
 def test_refusals_are_grouped(server: RunningNode) -> None:
     ids = [server.send("/Probe/echo/send", "x") for _ in range(3)]
     for id in ids:

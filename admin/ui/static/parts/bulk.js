@@ -4,7 +4,6 @@
 import { useEffect, useState } from "../vendor/libraries.js";
 import { JOB_ACTIONS } from "../lib/actions.js";
 import { counted, grouped } from "../lib/sizes.js";
-import { lookOf } from "../lib/statuses.js";
 import { send } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
@@ -56,7 +55,6 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
   const mayMatch = preview?.count > 0 || preview?.has_more;
   const isTyped = mayMatch && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
-  const leftOut = Object.entries(preview?.left_out ?? {});
   return html`<${Dialog} title="Bulk action" onClose=${onClose}>
     <form onSubmit=${submit}>
       <label class="field">Action
@@ -70,8 +68,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
       ${preview && html`<div class="preview">
         <p><strong>${counted(preview.count, "invocation")}${preview.has_more ? " or more" : ""}</strong></p>
         <ul class="plain">${preview.services.map((/** @type {any} */ each) => html`<li class="muted">${each.service} <span class="number">${grouped(each.count)}</span></li>`)}</ul>
-        ${leftOut.length > 0 && html`<p class="muted">Skipped because this action doesn't apply: ${leftOut
-          .map(([status, count]) => `${grouped(/** @type {number} */ (count))} ${lookOf(status).word}`).join(", ")}.</p>`}
+        ${(ids.length || !preview.retry) && preview.skips?.map((/** @type {any} */ each) => html`<p class="muted">${grouped(each.count)} will be skipped: ${each.reason}.</p>`)}
         ${preview.retry && html`<ul class="plain" aria-label="Forecast">
           <li>${grouped(preview.retry.done)}${preview.retry.has_more ? " or more" : ""} will be retried.</li>
           ${Object.entries(FORECASTS).map(([name, words]) => preview.retry[name].map((/** @type {any} */ each) => html`<li class="muted">${grouped(each.count)} ${words}: ${each.reason}</li>`))}

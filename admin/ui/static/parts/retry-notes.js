@@ -1,4 +1,4 @@
-// Lists why a bulk retry skipped invocations, or what it warns about.
+// Lists why a bulk action skipped invocations, or what it warns about.
 
 import { grouped } from "../lib/sizes.js";
 import { html } from "./html.js";
