@@ -535,6 +535,9 @@ HANDLER_UNSENT_BYTES_HIGH = 256 * KIB
 STEP_ITEMS_MAX = 1_000_000
 # If an otherwise idle invocation has a longer step retry delay, the server does the waiting.
 STEP_WAIT_MS = 1_000
+# After this many consecutive failures in a pool, even a short retry delay is treated as long: the
+# worker leaves it to the server, which in turn releases the slots. Brief faults cost no queueing.
+POOLED_QUICK_RETRIES_MAX = 5
 # The shutdown grace period for running steps.
 STEP_GRACE_MS = 30_000
 # A cancelled step that hasn't ended after this long is abandoned, because a later step may be what

@@ -7,7 +7,7 @@ SLOTS_PATH = "/slots"
 
 This is a long poll that returns once any listed handler has capacity. A negative count means that
 the worker is full but still accepts that many attempts, because the handler has never run a step
-there and may not need a slot.
+there and may not need a slot, or because they are to take turns with the worker's own retries.
 """
 
 RESERVE_PATH = "/slots/reserve"

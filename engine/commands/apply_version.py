@@ -175,6 +175,8 @@ SAGA_HANDLERS = 9
 """A partition remembers which handlers have opened a saga."""
 SIGNALLED_RERUNS = 9
 """A queued rerun that receives a signal keeps what it has inherited, such as awaited cleanups."""
+FAIR_RETRIES = 9
+"""A retry joins the back of its queue, and resuming invocations take turns with that queue."""
 SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
 SERVICE_PAUSES = 9

@@ -90,7 +90,7 @@ class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
     # The retry and failure counts carry over to the next session.
     retries: int
     failures: int
-    # True if the retry counts towards rate limits.
+    # True if the retry queues like a new call, and counts towards rate limits.
     needs_start: bool = False
     # The journal length when the attempt started. A cancellation that arrived later exempts the
     # retry from rate limits.
@@ -198,6 +198,14 @@ class LeavePools(msgspec.Struct, frozen=True, array_like=True, tag=22, gc=False)
     """
 
 
+class Requeue(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=False):
+    """Ends the session, and starts a new one at the back of the invoker's backlog."""
+
+    # The retry and failure counts carry over to the next session.
+    retries: int
+    failures: int
+
+
 Effect = (
     Append
     | CompleteRun
@@ -218,6 +226,7 @@ Effect = (
     | RecordRetry
     | AwaitHost
     | RejoinPools
+    | Requeue
     | NoteSaga
     | LeavePools
 )

@@ -38,6 +38,7 @@ from perdure.engine.commands.effects import (
     RejoinPools,
     ReportSteps,
     RequestPermit,
+    Requeue,
     SetLabels,
     Suspend,
     Yield,
@@ -55,6 +56,7 @@ from perdure.engine.invocations.journal_writer import (
     JournalWriter,
     notification_lookup,
     relabel,
+    run_session,
     start_session,
     update_indexes,
 )
@@ -210,7 +212,7 @@ def _terminate(
     command: Effects,
     row: Invoked,
     journal: JournalWriter,
-    effect: Suspend | End | Fail | PauseAttempt | Yield | BackOff | RejoinPools,
+    effect: Suspend | End | Fail | PauseAttempt | Yield | BackOff | RejoinPools | Requeue,
     recorded: Recorded,
 ) -> Recorded | NoOutput:
     target, spec = command.id, row.spec
@@ -233,8 +235,11 @@ def _terminate(
             _suspend(context, target, row, journal, effect)
         case BackOff():
             back_off(context, target, spec, journal.progress(), effect)
-        case RejoinPools() if row.is_pausing:
+        case RejoinPools() | Requeue() if row.is_pausing:
             set_paused(context, target, spec, journal, None)
+        case Requeue(retries, failures):
+            requeued = Invoked(spec, journal.progress(), context.lsn)
+            run_session(context, target, requeued, Status.INVOKED, (retries, failures))
         case RejoinPools():
             rejoin_pools(context, target, spec, journal.progress(), effect)
     return recorded

@@ -19,6 +19,7 @@ from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
 from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.pools.queue_choice import choose_queue
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
@@ -51,7 +52,7 @@ from perdure.engine.tables.journal import (
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.labels import label_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import pools_of, queue_and_line_of
+from perdure.engine.tables.pools import is_new_line, pools_of
 from perdure.proto.frames import COMMAND_FIRST, NOTIFICATION_FIRST
 
 _SCAN_COUNT = 1024
@@ -260,8 +261,8 @@ def start_session(
         return
     if flow.scope:
         queued = Queued(spec, row.progress, 0, 0, *counters, needs_start)
-        tree, (queue, line) = context.pool_tree(), queue_and_line_of(queued)
-        if not tree.take_slot(pools_of(flow), queue, is_new=needs_start):
+        tree, (queue, line) = context.pool_tree(), choose_queue(store, queued)
+        if not tree.take_slot(pools_of(flow), queue, is_new_line(line)):
             position = tree.enqueue(queue, line, target)
             store.invocations.put(target, msgspec.structs.replace(queued, sequence=position))
             update_indexes(store, target, spec, before, Status.QUEUED)

@@ -12,7 +12,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import CheckBackOff, ScanPools
-from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
+from perdure.engine.commands.apply_version import FAIR_RETRIES, RATE_LIMITED_RETRIES
 from perdure.engine.commands.effects import BackOff, RejoinPools
 from perdure.engine.commands.pool_commands import RefreshPools
 from perdure.engine.invocations.admission import run_first_session, start
@@ -26,6 +26,7 @@ from perdure.engine.invocations.journal_writer import (
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.objects import apply_mutation
 from perdure.engine.pools.queue import FREE, PoolTree
+from perdure.engine.pools.queue_choice import find_queue
 from perdure.engine.pools.rules import is_rate_limited
 from perdure.engine.pools.shared_pools import grant_slot, request_next_slot
 from perdure.engine.pools.step_retries import grant_permit
@@ -46,7 +47,6 @@ from perdure.engine.tables.pools import (
     is_permit_queue,
     is_pool,
     is_shared,
-    queue_and_line_of,
     root_of,
 )
 from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
@@ -135,7 +135,7 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
     elif not flow.scope:
         return False
     else:
-        context.pool_tree().dequeue(*queue_and_line_of(row), row.sequence)
+        context.pool_tree().dequeue(*find_queue(context.store, target, row), row.sequence)
     return True
 
 
@@ -281,7 +281,10 @@ def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
 def _join_queue(context: ApplyContext, target: InvocationId, row: Queued) -> None:
     running = Invoked(row.spec, row.progress, context.lsn)
     assert row.spec.flow is not None
-    needs_start = row.needs_start and is_rate_limited(context.store.ruleset, row.spec.flow)
+    store = context.store
+    needs_start = row.needs_start and (
+        store.apply_version >= FAIR_RETRIES or is_rate_limited(store.ruleset, row.spec.flow)
+    )
     start_session(context, target, running, Status.QUEUED, (row.retries, row.failures), needs_start)
 
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.core.limits import POOLS_PER_RECORD_MAX
-from perdure.engine.commands.apply_version import FLOW_CONTROL
+from perdure.engine.commands.apply_version import FAIR_RETRIES, FLOW_CONTROL
 from perdure.engine.pools.rates import after_start, latest_arrival_us, next_start_ms
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import PRIORITY_DEFAULT, PRIORITY_LOWEST
@@ -33,6 +33,7 @@ from perdure.engine.tables.pools import (
     Pool,
     branch_line,
     is_new_line,
+    is_new_next,
     is_permit_queue,
     is_pool,
     is_queue,
@@ -224,6 +225,8 @@ class PoolTree:
                 continue
             value = self._first(queue, line)
             self._take_out(queue, line.number, line.head)
+            if store.apply_version >= FAIR_RETRIES:
+                self._alternate(queue, line.number)
             slots = 0 if is_permit_queue(queue) else 1
             for pool in path:
                 if is_pool(pool):
@@ -375,10 +378,10 @@ class PoolTree:
                 if line.number >= STARTED:
                     numbers = (line.number,)
             if is_valid:
-                # Resuming invocations go first, because their line has the lower number.
-                return path, next(
-                    each for each in row.lines if priority_of_line(each.number) == priority
-                )
+                # The line for resuming invocations comes first, because it has the lower number.
+                lines = [each for each in row.lines if priority_of_line(each.number) == priority]
+                is_new = is_new_next(row, priority) and priority in numbers
+                return path, lines[-1 if is_new else 0]
             self.refresh(path[-1])  # A rule change or rate limit has made this turn stale.
         return None
 
@@ -449,6 +452,16 @@ class PoolTree:
 
     # --- Turns and lines --------------------------------------------------------------------------
 
+    def _alternate(self, queue: bytes, served: int) -> None:
+        """Gives a queue's next start to a new invocation, if a resuming one has just passed it."""
+        if (row := self._store.pools.get(queue)) is None:
+            return
+        bit = 1 << priority_of_line(served)
+        is_passed = not is_new_line(served) and any(each.number == served + 1 for each in row.lines)
+        starts = row.starts | bit if is_passed else row.starts & ~bit
+        if starts != row.starts:
+            self._store.pools.put(queue, replace(row, starts=starts))
+
     def _rotate_branch(self, key: bytes, priority: int) -> None:
         """Updates a branch's place among its siblings after it has started an invocation.
 
@@ -462,7 +475,7 @@ class PoolTree:
         held = _held(row)
         if startable == held and self._is_alone(parent, priority):
             return
-        stays = self._stays_first(key, row)
+        stays = is_pool(key) and self._stays_first(key, row)
         for number in held:
             if number not in startable or (number & PRIORITY_LOWEST == priority and not stays):
                 self._dequeue_branch(parent, key, number)
@@ -481,7 +494,7 @@ class PoolTree:
 
         A pool with weight n starts up to n invocations in a row before its siblings get a turn.
         """
-        matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
+        matched = rule_of(self._store.ruleset, key)
         weight = matched[1].weight if matched is not None else 1
         starts = row.starts + 1 if row.starts + 1 < weight else 0
         if starts != row.starts:

@@ -24,6 +24,7 @@ from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.effects import HoldBack
 from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
 from perdure.engine.invocations.workflow_uses import begin_if_pending
+from perdure.engine.pools.queue_choice import has_retry_queue
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import Queued, SourceKind, Spec
 from perdure.engine.tables.partition_store import PartitionStore
@@ -161,7 +162,9 @@ def request_slot(
     pool, service = ticket.pools(flow)[ticket.granted], spec.target.service
     row = None if is_new else context.store.invocations.get(target)
     if isinstance(row, Queued) and row.needs_start:
-        service, is_new = service + RETRIES_SUFFIX, True
+        is_new = True
+        if has_retry_queue(context.store, flow):
+            service += RETRIES_SUFFIX
     request = AcquireSlot(
         target, ticket.number, pool, service, flow.priority, is_new, ticket.may_reject
     )

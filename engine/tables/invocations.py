@@ -465,7 +465,7 @@ class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
     # The retry and failure counts carry over to the next session.
     retries: int = 0
     failures: int = 0
-    # True for a retry that counts towards rate limits.
+    # True for a retry that queues like a new call, and counts towards rate limits.
     needs_start: bool = False
 
 

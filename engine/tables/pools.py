@@ -32,8 +32,6 @@ from perdure.engine.tables.invocations import (
     PRIORITY_LOWEST,
     FlowControl,
     HandlerKind,
-    Inboxed,
-    Queued,
     Target,
     filed_service,
 )
@@ -93,7 +91,8 @@ class Pool(msgspec.Struct, frozen=True, array_like=True):
     # The pool's wake-up time in ``pool_times``, or 0.
     look_at_ms: int = 0
     # The number of starts in the current turn. In a root pool, this counter instead determines when
-    # a lower priority is served.
+    # a lower priority is served. In a queue, bit n is set if priority n's next start goes to a new
+    # invocation rather than a resuming one.
     starts: int = 0
     # While this is nonzero, nothing starts. The wake-up timer resets it.
     held_until_ms: int = 0
@@ -214,23 +213,9 @@ def line_of(flow: FlowControl, is_new: bool) -> int:
     """Returns the number of the FIFO (*line*) in which an invocation waits.
 
     A queue has two FIFOs per priority: an even-numbered one for resuming invocations and an
-    odd-numbered one for new ones. They're separate because rate limits don't apply to resuming.
+    odd-numbered one for new ones and retries. Rate limits apply only to the latter.
     """
     return 2 * flow.priority + is_new
-
-
-def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
-    """Returns ``(queue key, FIFO number)`` for a scoped invocation that is waiting for a slot.
-
-    Retries count towards a rate limit just as new calls do. Rate-limited retries wait in a separate
-    queue that takes turns with the others, so that neither retries nor new calls starve.
-    """
-    flow, target = row.spec.flow, row.spec.target
-    assert flow is not None
-    if isinstance(row, Queued) and row.needs_start:
-        name = (target.service + RETRIES_SUFFIX).encode()
-        return pools_of(flow)[-1] + _QUEUE_MARK + name, line_of(flow, is_new=True)
-    return queue_of(flow, target), line_of(flow, is_new=isinstance(row, Inboxed))
 
 
 def branch_line(line: int) -> int:
@@ -250,6 +235,11 @@ def priority_of_line(line: int) -> int:
 def is_new_line(line: int) -> bool:
     """Returns whether starting an invocation from a queue's line counts towards rate limits."""
     return line & 1 == 1
+
+
+def is_new_next(queue: Pool, priority: int) -> bool:
+    """Returns whether it is the turn of a queue's new invocations rather than its resuming ones."""
+    return queue.starts >> priority & 1 == 1
 
 
 def _queue_name(flow: FlowControl, target: Target) -> bytes:

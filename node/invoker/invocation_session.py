@@ -21,7 +21,7 @@ from perdure.core.errors import (
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import NoOutput, Outcome, Recorded
-from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES
+from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES, FAIR_RETRIES
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import (
     AttemptFailed,
@@ -31,6 +31,7 @@ from perdure.engine.commands.effects import (
     LeavePools,
     RecordRetry,
     RejoinPools,
+    Requeue,
     Suspend,
     Yield,
 )
@@ -121,6 +122,10 @@ class Scheduler(Protocol):
     reservations: Reservations
 
     def on_attempt(self, attempt: AttemptStream) -> None: ...
+
+    def is_crowded(self, queue: str) -> bool:
+        """Returns whether the queue's backlog can't advance until a session ends."""
+        ...
 
     def on_back_off(self, session: "InvocationSession") -> None:
         """Releases the session's slot during a wait."""
@@ -738,8 +743,24 @@ class InvocationSession:
         if remaining > _TIMER_SECONDS_MAX:
             timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due, is_wakeable)
         else:
-            timer = self._loop.call_later(remaining, self._end_wait)
+            timer = self._loop.call_later(remaining, self._on_retry_due)
         self.enter(BackingOff(timer, is_wakeable))
+
+    def _on_retry_due(self) -> None:
+        """Retries, or goes to the back of the backlog if that is waiting for a session to end."""
+        if not self.has_slot and self._scheduler.is_crowded(self.queue) and self._can_requeue():
+            counters = self.retry_state
+            self.enter(Settling())
+            self.record_and_retry(Requeue(counters.retries, counters.failures_since_command))
+        else:
+            self._end_wait()
+
+    def _can_requeue(self) -> bool:
+        # After a lost connection, only this session knows of running steps and crashes. If the
+        # service is unreachable, other invocations would fare no better.
+        failed = self.last_failure
+        is_own_failure = failed is not None and failed.is_reached and not failed.is_connection_loss
+        return is_own_failure and self.ports.store.apply_version >= FAIR_RETRIES
 
     def _end_wait(self) -> None:
         """Starts the next attempt, now or when the invoker has a slot for it."""

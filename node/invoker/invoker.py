@@ -117,6 +117,7 @@ class Invoker:
         self._rules = ports.store.ruleset
         self._paused_scan = PausedQueueScan(ports.store, self._sessions, self._visit_paused)
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
+        self._passed_over: set[str] = set()  # backlogs that a retry has just overtaken
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
         self.blocking_callers = BlockingCallers(ports.store, ports.read_waits)
         self._closing: dict[InvocationId, AttemptStream] = {}
@@ -491,6 +492,9 @@ class Invoker:
         if self._timer is None:
             self._timer = self._loop.call_later(_TIMER_GRACE_SECONDS, self._arm_timers)
 
+    def is_crowded(self, queue: str) -> bool:
+        return queue in self._backlog.queues and not self._session_slots.is_available(queue)
+
     def on_back_off(self, session: InvocationSession) -> None:
         """Releases the slot of a session that has started waiting.
 
@@ -557,6 +561,7 @@ class Invoker:
         session = InvocationSession(self._ports, self, self._owners, queue, invocation, number)
         if invocation in self._counters:
             session.retry_state = RetryState(*self._counters.pop(invocation))
+            session.next_retry_at_ms = self._ports.clock.now_ms()
             session.is_retry_unrecorded = True
             self.delayed_failures.discard(invocation)
         # Session numbers are LSNs, so a lower number means that an earlier leader started it.
@@ -627,6 +632,12 @@ class Invoker:
         is_few = self._session_slots.held_by(handler) < SESSIONS_WITHOUT_WORKER_MAX
         return is_few or not self.lacks_worker(handler)
 
+    def _can_retry(self, queue: str) -> bool:
+        """Returns whether a slot is free for a retry, and it isn't the backlog's turn."""
+        if queue in self._passed_over and queue in self._backlog.queues and self._can_start(queue):
+            return False
+        return self._slots.is_available(queue)
+
     def lacks_worker(self, handler: str) -> bool:
         """Returns whether new calls to a handler must wait for a worker to connect."""
         service, _, name = split_queue(handler)[0].partition("/")
@@ -677,13 +688,17 @@ class Invoker:
             return
         for _ in range(SESSIONS_PER_ITERATION_MAX):
             has_started = False
-            if retry := self._retry_queue.take(self._slots.is_available):
-                has_started, (_, session) = True, retry
+            if retry := self._retry_queue.take(self._can_retry):
+                has_started, (queue, session) = True, retry
+                row = self._backlog.oldest(queue) if queue in self._backlog.queues else None
+                if row is not None and row.progress.modified_at_ms < session.next_retry_at_ms:
+                    self._passed_over.add(queue)
                 # The session may have been paused or aborted while it was queued.
                 if isinstance(session.state, Queued):
                     self.on_queued(session)
             if queued := self._backlog.take(self._can_start):
                 has_started, (handler, invocation, row) = True, queued
+                self._passed_over.discard(handler)
                 if invocation not in self._sessions:
                     self._run(handler, invocation, row.session, row)
             if not has_started:

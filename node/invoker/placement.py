@@ -195,6 +195,7 @@ class WorkerPlacement(Placement):
         self._isolated: IsolatedWorker | None = None  # the worker used for the latest turn
         self._unrecorded_host = ""  # the sticky host, until it is stored in the row
         self._has_ended = False
+        self._recalled_ready_at_ms = 0  # A recalled step keeps its place in the queue.
 
     @property
     def is_waiting_suspect(self) -> bool:
@@ -223,7 +224,7 @@ class WorkerPlacement(Placement):
             plan.worker = worker
             return True
         session = self._session
-        rank = rank_of(session.ports.store, session.id, plan.row.spec)
+        rank = rank_of(session.ports.store, session.id, plan.row.spec, self._ready_at_ms(plan.row))
         start = partial(session.start, Admission.WORKER_SLOT)
         entry = slots.enqueue(session.handler, rank, start, limiter, plan.host or "")
         session.enter(AwaitingSlot(entry))
@@ -301,15 +302,19 @@ class WorkerPlacement(Placement):
             running.step_failed_at_ms = session.ports.clock.now_ms()
             self._fire_retrying_hook(report.failure)
         if self.waiting_steps is None and (report.awaited_limit or report.has_waiting_steps):
-            self.waiting_steps = WaitingSteps(session, running.attempt, self._owners.workers)
+            self.waiting_steps = WaitingSteps(
+                session, running.attempt, self._owners.workers, self._recalled_ready_at_ms
+            )
         if self.waiting_steps is not None:
             self.waiting_steps.on_report(report)
 
     def on_recalled(self) -> None:
         if self.waiting_steps is not None:
             self.waiting_steps.on_recalled()
+            self._recalled_ready_at_ms = self.waiting_steps.ready_at_ms
 
     def on_failed(self, failed: Failed) -> None:
+        self._recalled_ready_at_ms = 0
         if failed.is_connection_loss and failed.is_reached:
             self.on_attempt_lost()
             self._note_possible_death()
@@ -361,6 +366,14 @@ class WorkerPlacement(Placement):
             return False
         is_bound = not route.is_embedded if row.spec.host else row.progress.host and is_remote
         return self._route_to_host(plan) if route.is_sticky or is_bound else True
+
+    def _ready_at_ms(self, row: Invoked) -> int:
+        """Returns when the invocation started or woke, or when its retry became due."""
+        if self._recalled_ready_at_ms:
+            return self._recalled_ready_at_ms
+        if due_ms := self._session.next_retry_at_ms:
+            return min(due_ms, self._session.ports.clock.now_ms())  # a delay can be cut short
+        return row.progress.modified_at_ms
 
     def _find_slot(self, plan: AttemptPlan, slots: DeploymentSlots) -> str | None:
         """Returns the ID of a worker with a free slot, "" if any worker will do, or None.

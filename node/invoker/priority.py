@@ -10,10 +10,10 @@ from perdure.node.registry.pool_members import priority_of
 from perdure.proto import service_pb2 as pb
 
 
-def rank_of(store: PartitionStore, invocation: InvocationId, spec: Spec) -> Rank:
-    """Returns an invocation's sort key for getting a worker slot: ``(priority, creation time)``."""
+def rank_of(store: PartitionStore, invocation: InvocationId, spec: Spec, ready_at_ms: int) -> Rank:
+    """Returns an invocation's sort key for getting a worker slot."""
     if spec.flow is not None:
-        return spec.flow.priority, spec.created_at_ms
+        return spec.flow.priority, ready_at_ms
     # Without a scope or pool, the priority is stored only in the input's headers.
     entry = store.journal.get(invocation, index_suffix(0))
     headers = pb.InputCommandMessage.FromString(entry.payload).headers if entry else ()
@@ -21,4 +21,4 @@ def rank_of(store: PartitionStore, invocation: InvocationId, spec: Spec) -> Rank
         priority = priority_of({header.key.lower(): header.value for header in headers})
     except ScopeError:  # These calls are accepted even if their priority is invalid.
         priority = PRIORITY_DEFAULT
-    return priority, spec.created_at_ms
+    return priority, ready_at_ms

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from perdure.core.entropy import Entropy
 from perdure.core.errors import AbortTimeout, HandlerFailed, JournalMismatch
-from perdure.core.limits import PERSISTENT_FAILURES
+from perdure.core.limits import PERSISTENT_FAILURES, POOLED_QUICK_RETRIES_MAX
 from perdure.core.retry import with_jitter
 from perdure.engine.commands.effects import (
     Append,
@@ -302,12 +302,17 @@ def _cannot_observe_cancellation(facts: FailureFacts, verdict: Retry | GiveUp) -
 def _release_slots(facts: FailureFacts, delay_ms: float, counters: RetryState) -> list[Effect]:
     """Returns the effects that release the invocation's pool slots until its retry, if any.
 
-    The slots are released if the delay is long, or if the retry must queue for a rate limit.
+    The slots are released if the delay is long, the handler keeps failing, or the retry must queue
+    for a rate limit.
     """
     if (pool := facts.pool) is None:
         return []
     needs_start = pool.counts_retries and facts.failed.failure.error_code in _HANDLER_FAILURES
-    if delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS and not (needs_start and pool.is_rate_limited):
+    keeps_failing = (
+        counters.failures_in_a_row >= POOLED_QUICK_RETRIES_MAX and not facts.failed.is_pending
+    )
+    must_queue = needs_start and (pool.is_rate_limited or keeps_failing)
+    if delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS and not must_queue:
         return []
     wake_index = facts.failed.wake_index
     if wake_index is not None:

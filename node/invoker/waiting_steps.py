@@ -36,7 +36,11 @@ class WaitingSteps:
     has been blocked for long enough joins the deployment's queue for the next free slot.
     """
 
-    def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
+    def __init__(
+        self, session: HandlerSession, attempt: AttemptStream, workers: Workers, ready_at_ms: int
+    ) -> None:
+        # When the invocation became blocked, possibly in a recalled attempt. 0 once a step runs.
+        self.ready_at_ms = ready_at_ms
         # When the steps started waiting, or 0 if none is waiting.
         self.since_ms = 0
         self._session = session
@@ -62,10 +66,13 @@ class WaitingSteps:
         is_blocked = bool(report.awaited_limit) and not report.is_stopping
         if is_blocked and self._blocked_at is None:
             self._blocked_at = self._loop.time()
+            self.ready_at_ms = self.ready_at_ms or self._session.ports.clock.now_ms()
             if all(task.done() for task in self._move):
                 self._enqueue_later()
         elif not is_blocked and self._blocked_at is not None:
             self._blocked_s += self._loop.time() - self._blocked_at
+            if report.step:  # A recall ends the wait too, but leaves no step.
+                self.ready_at_ms = 0
             self._leave_queue()
 
     def on_recalled(self) -> None:
@@ -121,7 +128,7 @@ class WaitingSteps:
         session, slots, row = self._session, self._slots, self._read_row()
         if slots is None or row is None or self._blocked_at is None:
             return
-        rank = rank_of(session.ports.store, session.id, row.spec)
+        rank = rank_of(session.ports.store, session.id, row.spec, self.ready_at_ms)
         limiter, host = session.ports.limiters.of(self._route), row.progress.host
         self._entry = slots.enqueue(session.handler, rank, self._on_turn, limiter, host)
         slots.hold(self._entry, HeldStep(rank, self._worker, host, self._displace))

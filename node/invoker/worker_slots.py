@@ -35,7 +35,7 @@ the worker doesn't respond. Handlers missing from the response have no limit.
 """
 
 Rank = tuple[int, int]
-"""An invocation's priority and creation time. The lowest rank starts first."""
+"""An invocation's priority and the time when it became ready. The lowest rank starts first."""
 
 _Line = tuple[str, str]
 """A queue's key: the handler and its required host, which is empty if any host will do."""
@@ -373,13 +373,33 @@ class DeploymentSlots:
             # The highest priority goes first. Queues of equal priority are served round-robin.
             line = min(ready, key=lambda each: self._waiting[each][0][0][0])
             heap = self._waiting.pop(line)
-            _, _, queued = heapq.heappop(heap)
+            has_slot = not self._held or any(each.has_slot(line[0]) for each in usable[line[1]])
+            queued = heapq.heappop(heap)[2] if has_slot else self._pop_unheld(heap)
             if heap:
                 self._waiting[line] = heap
+            if queued is None:
+                capacity[line] = 0
+                continue
             capacity[line] -= not queued.is_cancelled
             queued.start()
         if self._waiting:
             self._request_more([line for line in self._waiting if line not in ready], usable)
+
+    def _pop_unheld(self, heap: list[tuple[Rank, int, QueuedStart]]) -> QueuedStart | None:
+        """Removes the first entry of the highest priority that isn't already waiting in a worker.
+
+        A full worker offers only a place in its own queue, which is of no use to a held step.
+        """
+        priority, held, queued = heap[0][0][0], [], None
+        while queued is None and heap and heap[0][0][0] == priority:
+            entry = heapq.heappop(heap)
+            if entry[2] in self._held and not entry[2].is_cancelled:
+                held.append(entry)
+            else:
+                queued = entry[2]
+        for entry in held:
+            heapq.heappush(heap, entry)
+        return queued
 
     def _request_more(self, lines: list[_Line], usable: dict[str, list[WorkerCredit]]) -> None:
         handlers: dict[WorkerCredit, set[str]] = {}

@@ -7,7 +7,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Protocol
 
-from perdure.core.limits import STEP_PROGRESS_MS, STEP_WAIT_MS
+from perdure.core.limits import POOLED_QUICK_RETRIES_MAX, STEP_PROGRESS_MS, STEP_WAIT_MS
 from perdure.sdk.errors import RetryLater
 from perdure.sdk.protocol import wire
 from perdure.sdk.retries import Retry
@@ -185,7 +185,7 @@ class RetryDelays:
         server, is_closed = attempt.start.capabilities, attempt.journal.is_input_closed
         due_ms = min(step.retry_at_ms for step in self._errors)
         delay_ms = max(due_ms - attempt.clock.now_ms(), 0)
-        is_long = delay_ms > STEP_WAIT_MS
+        is_long = delay_ms > STEP_WAIT_MS or self._should_leave_pools()
         awaits_more = not attempt.awaits_only_running_steps
         is_recording = attempt.steps.are_being_recorded
 
@@ -206,6 +206,13 @@ class RetryDelays:
         # This server wouldn't wake the handler. It also ends a cancelled invocation that repeats a
         # failure, even during cleanup.
         return None if awaits_more or attempt.cancellation.is_requested else delay_ms
+
+    def _should_leave_pools(self) -> bool:
+        """Returns whether the steps keep failing, and would otherwise hold pool slots forever."""
+        return self._attempt.journal.is_pooled and all(
+            step.failed_attempts >= POOLED_QUICK_RETRIES_MAX and not isinstance(error, NotDue)
+            for step, error in self._errors.items()
+        )
 
     def _is_tracked_by_server(self, step: WaitingStep) -> bool:
         """Returns whether the invocation's own backoff and retry count can stand for a step's."""

@@ -82,6 +82,8 @@ class Slots:
         # Called whenever a step releases a slot or stops waiting for one.
         self.on_release: Callable[[], None] | None = None
         self.has_warned = False
+        # Called with a step's limits when the worker retries the step without involving a server.
+        self.on_retry: Callable[[list[Limit]], None] | None = None
 
     def for_handler(self, service: str, concurrency: int | None) -> "HandlerSlots":
         limit = self.services.setdefault(service, Limit(concurrency, f"service {service}"))
@@ -172,6 +174,16 @@ class HandlerSlots:
     def limits(self, in_thread: bool) -> list[Limit]:
         """Returns the limits that a running step counts against."""
         return [self._total, self._service, *([self.threads] if in_thread else [])]
+
+    def note_retry(self, in_thread: bool) -> None:
+        """Reports that a retry is about to request a slot, ahead of work that waits in servers."""
+        if self._slots.on_retry is not None:
+            self._slots.on_retry(self.limits(in_thread))
+
+    def count_competing(self, retries: Counter[Limit]) -> int:
+        """Returns how many of the retries used every limit that now blocks this handler."""
+        limits = self.limits(self._uses_threads)
+        return min((retries[limit] for limit in limits if limit.is_full), default=0)
 
     def reserve(self, invocation: bytes) -> bool:
         """Reserves a slot for an invocation's next step. Returns False if none is free."""

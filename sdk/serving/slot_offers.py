@@ -9,7 +9,7 @@ import msgspec
 from perdure.core.limits import SLOTS_POLL_MS, STEP_LASTING_MS
 from perdure.proto.worker_slots import ServiceSlots, WorkerStatus, decode_wanted, encode
 from perdure.sdk.runtime.live_steps import LiveStep, Registry
-from perdure.sdk.runtime.slots import HandlerSlots, Slots
+from perdure.sdk.runtime.slots import HandlerSlots, Limit, Slots
 from perdure.web.exchange import Exchange
 
 # How long a worker lets new attempts start their steps before it counts its free slots.
@@ -23,6 +23,9 @@ class SlotOffers:
     short delay before each. The delay lets newly arrived attempts start their steps, so that the
     same slot isn't offered twice.
 
+    Steps that the worker retries itself could keep it full forever. For each such retry, it
+    therefore accepts one attempt from a waiting server, whose step then queues in the worker.
+
     ``handlers`` maps each ``Service/handler`` name to that handler's slots.
     """
 
@@ -31,6 +34,7 @@ class SlotOffers:
         self._handlers = handlers
         self._requests: dict[Exchange, tuple[list[HandlerSlots], asyncio.TimerHandle]] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._retries = Counter[Limit]()  # since the last answer to a waiting server
 
     def on_request(self, exchange: Exchange) -> None:
         try:
@@ -45,12 +49,19 @@ class SlotOffers:
         loop = asyncio.get_running_loop()
         timeout = loop.call_later(SLOTS_POLL_MS / 1000, self._answer, exchange)
         self._requests[exchange] = wanted, timeout
-        self._slots.on_release = self._check_soon
+        self._slots.on_release, self._slots.on_retry = self._check_soon, self._on_retry
         self._check_soon()
 
     def answer_all(self) -> None:
         for exchange in [*self._requests]:
             self._answer(exchange)
+
+    def _on_retry(self, limits: list[Limit]) -> None:
+        self._retries.update(limits)
+        self._check_soon()
+
+    def _offer(self, handler: HandlerSlots) -> int:
+        return handler.free or -handler.count_competing(self._retries)
 
     def _check_soon(self) -> None:
         if self._timer is None and self._requests:
@@ -60,7 +71,7 @@ class SlotOffers:
     def _check(self) -> None:
         self._timer = None
         for exchange, (wanted, _) in self._requests.items():
-            if any(handler.free for handler in wanted):
+            if any(map(self._offer, wanted)):
                 self._answer(exchange)
                 self._check_soon()
                 return
@@ -69,11 +80,12 @@ class SlotOffers:
         _, timeout = self._requests.pop(exchange)
         timeout.cancel()
         if not self._requests:
-            self._slots.on_release = None
+            self._slots.on_release = self._slots.on_retry = None
         self._respond(exchange)
+        self._retries.clear()
 
     def _respond(self, exchange: Exchange) -> None:
-        free = {name: handler.free for name, handler in self._handlers.items()}
+        free = {name: self._offer(handler) for name, handler in self._handlers.items()}
         exchange.respond(200, [], encode(free))
 
 

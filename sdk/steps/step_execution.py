@@ -603,6 +603,8 @@ class StepExecution:
             )
         await delays_of(handler_attempt).back_off(self, error, wait_s)
         self._retried_at_ms = handler_attempt.clock.now_ms()
+        if error is not None and handler_attempt.slots is not None:
+            handler_attempt.slots.note_retry(self.call.runner is Runner.THREAD)
         return not handler_attempt.is_over
 
     @property

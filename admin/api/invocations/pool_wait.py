@@ -5,6 +5,8 @@ from collections.abc import Callable
 import msgspec
 
 from perdure.core.ids import InvocationId
+from perdure.engine.commands.apply_version import FAIR_RETRIES
+from perdure.engine.pools.queue_choice import find_queue
 from perdure.engine.pools.rules import find_rule
 from perdure.engine.pools.saturation import find_closed
 from perdure.engine.tables.invocations import Inboxed, Queued, object_of
@@ -12,11 +14,13 @@ from perdure.engine.tables.objects import Lock
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
     Pool,
+    is_new_line,
+    is_new_next,
     lock_of_queue,
     member_key,
     path_of,
     pools_of,
-    queue_and_line_of,
+    priority_of_line,
     turn_key,
 )
 from perdure.engine.tables.ruleset import Rule
@@ -77,7 +81,7 @@ def pool_wait_of(
         return msgspec.structs.replace(shared_wait, since_ms=ticket.requested_at_ms)
     if not flow.scope:
         return None
-    queue, line = queue_and_line_of(row)
+    queue, line = find_queue(store, id, row)
     position, length = _queue_position(store, queue, line, row.sequence)
     if not length:
         return None
@@ -143,20 +147,23 @@ def _queue_position(
 ) -> tuple[int, int]:
     """Returns an invocation's 1-based position in a pool's queue, and the queue's length.
 
-    The queue is divided into numbered sub-queues, called lines, and lower numbers come first.
-    ``number`` identifies the invocation's line, and ``position`` is where it is stored in that
-    line. Returns ``(0, 0)`` if the queue doesn't exist.
+    The queue is divided into numbered sub-queues, called lines, and the two lines of each priority
+    take turns. ``number`` identifies the invocation's line, and ``position`` is where it is stored
+    in that line. Returns ``(0, 0)`` if the queue doesn't exist.
     """
     queue_row = store.pools.get(queue)
     if queue_row is None:
         return 0, 0
-    before = 0
+    before = ahead = rivals = 0
     for line in queue_row.lines:
-        if line.number < number:
+        if line.number == number ^ 1 and store.apply_version >= FAIR_RETRIES:
+            rivals = line.count
+        elif line.number < number:
             before += line.count
         elif line.number == number:
             near = range(line.head, min(position, line.head + _POSITIONS_MAX))
             keys = (turn_key(queue, number, each) for each in near)
             gone = sum(store.pool_turns.get(key) is None for key in keys)
-            before += position - line.head - gone
-    return before + 1, queue_row.waiting
+            ahead = position - line.head - gone
+    goes_second = is_new_line(number) != is_new_next(queue_row, priority_of_line(number))
+    return before + ahead + min(rivals, ahead + goes_second) + 1, queue_row.waiting

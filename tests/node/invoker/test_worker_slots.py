@@ -8,7 +8,7 @@ from tests.support.polling import until
 from tests.web.loopback import run
 
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
-from perdure.node.invoker.worker_slots import DeploymentSlots, WorkerCredit
+from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep, WorkerCredit
 
 HANDLER = "Videos/publish"
 
@@ -69,6 +69,19 @@ def test_a_full_worker_gets_an_untried_handler_only_as_a_last_resort() -> None:
             chosen.append(slots.choose(HANDLER, has_grant=False))
             slots.on_start(chosen[-1] or "", attempt, HANDLER)
         assert chosen == ["distant", "full", "full", None]
+        slots.close()
+
+    run(work)
+
+
+def test_a_held_step_leaves_a_full_workers_offer_to_the_next_attempt() -> None:
+    async def work() -> None:
+        slots, started = await connect({"full": -1}), []
+        held = slots.enqueue(HANDLER, (3, 0), lambda: started.append("held"), no_limit())
+        slots.hold(held, HeldStep((3, 0), "full", "", held.cancel))
+        slots.enqueue(HANDLER, (3, 1), lambda: started.append("new"), no_limit())
+        await until(lambda: bool(started))
+        assert started == ["new"]
         slots.close()
 
     run(work)
