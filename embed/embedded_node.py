@@ -92,6 +92,7 @@ class EmbeddedNode:
             local_servers[self._host] = self._listeners.servers[Listener.INGRESS]
             if has_new_services:
                 await self._register_services()
+            await self._listeners.start_accepting()
         except BaseException:
             await self.node.stop(is_clean=False)
             raise

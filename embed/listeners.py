@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.clock import Clock
@@ -12,12 +13,20 @@ from perdure.server.listeners import HttpListeners
 from perdure.web.exchange import Application, Exchange
 from perdure.web.in_process import InProcessServer
 
+if TYPE_CHECKING:
+    from perdure.web.prebound_socket import HeldPort
+    from perdure.web.server import HttpServer
+
 _OWN_PROCESS = Caller("process", [EVERYTHING])
 """The identity of in-process requests. The host application has full access without an API key."""
 
 
 class EmbeddedListeners(HttpListeners):
-    """Serves the ingress and the admin API in-process, and optionally on network ports."""
+    """Serves the ingress and the admin API in-process, and optionally on network ports.
+
+    Clients of the ports wait until ``start_accepting``, so that none of them reaches the node
+    before its services are registered.
+    """
 
     last_request_ms = 50
 
@@ -29,6 +38,7 @@ class EmbeddedListeners(HttpListeners):
         self._host = host
         self.servers: dict[Listener, InProcessServer] = {}
         self._wanted = enabled
+        self._waiting: dict[HttpServer, HeldPort] = {}
 
     def is_wanted(self, name: Listener) -> bool:
         return name in self._wanted
@@ -62,7 +72,25 @@ class EmbeddedListeners(HttpListeners):
         self.servers[name] = InProcessServer(application, caller=_OWN_PROCESS)
         if not self.is_wanted(name):
             return ""
+        if name not in self._held:
+            await self.hold(name, address)
         return await super().open(name, lambda: application.made, address, advertised_url)
+
+    async def _serve_held(self, server: "HttpServer", held: "HeldPort") -> int:
+        held.open_backlog()
+        self._waiting[server] = held
+        return held.port
+
+    async def start_accepting(self) -> None:
+        """Starts serving the ports, beginning with the clients that are already waiting."""
+        while self._waiting:
+            await super()._serve_held(*self._waiting.popitem())
+
+    def stop_accepting(self) -> None:
+        for held in self._waiting.values():
+            held.close()
+        self._waiting.clear()
+        super().stop_accepting()
 
     async def aclose(self) -> None:
         """Aborts all in-process calls and closes the ports."""

@@ -146,7 +146,7 @@ class HttpListeners:
         held = self._held.pop(name, None)
         try:
             if held is not None:
-                port = await server.take(held, self._tls)
+                port = await self._serve_held(server, held)
             else:
                 port = await server.listen(
                     address.listen_host, address.port, is_shared=is_shared, tls=self._tls
@@ -158,6 +158,9 @@ class HttpListeners:
         self._open.append(_OpenListener(name, bound, url, server))
         log.info("node.listening", listener=name.value, address=str(bound))
         return url
+
+    async def _serve_held(self, server: "HttpServer", held: "HeldPort") -> int:
+        return await server.take(held, self._tls)
 
     def _checks(self, name: Listener, application: Application) -> list[OnHead]:
         checks: list[OnHead] = [_reject_plain] if self._tls_config.required else []

@@ -29,6 +29,14 @@ class HeldPort:
             reuse_port=is_shared or None,
             start_serving=False,
         )
+        self.open_backlog()
+
+    def open_backlog(self) -> None:
+        """Lets clients connect and wait. ``listen`` does this itself, but ``share`` doesn't.
+
+        Raises:
+            OSError: The address is in use.
+        """
         # With start_serving=False, the event loop binds the sockets but doesn't call listen().
         try:
             for sock in self._listener.sockets:

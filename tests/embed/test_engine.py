@@ -5,6 +5,7 @@ import gc
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -14,6 +15,7 @@ from typing import Any
 
 import pytest
 from tests.support.polling import until
+from tests.support.ports import free_port, is_listening
 from tests.support.sample_shop import (
     Stock,
     buy,
@@ -35,7 +37,8 @@ from perdure import (
     TerminalError,
     Unreachable,
 )
-from perdure.core.errors import DataDirectoryLocked
+from perdure.core.errors import BadRequest, DataDirectoryLocked
+from perdure.embed.embedded_node import EmbeddedNode
 from perdure.embed.engine import Embedded
 from perdure.server.listeners import HttpListeners
 
@@ -290,3 +293,33 @@ def test_killed_program_continues_where_it_was(tmp_path: Path) -> None:
     # Only the step that was under way may run twice.
     assert int(lines[0]) >= int(seen[-1])
     assert lines == [*map(str, range(int(lines[0]), 300)), "counted"]
+
+
+def test_early_call_waits_until_the_services_are_registered(monkeypatch) -> None:
+    port, register = free_port(), EmbeddedNode._register_services
+    early = Service("Early", elsewhere=True)
+
+    @early.handler
+    async def ping() -> None: ...
+
+    async def call_and_register(node: EmbeddedNode) -> None:
+        caller.connect(("127.0.0.1", port))
+        caller.sendall(b"POST /Early/ping HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        for _ in range(20):  # enough iterations of the event loop to answer a request
+            await asyncio.sleep(0)
+        await register(node)
+
+    monkeypatch.setattr(EmbeddedNode, "_register_services", call_and_register)
+    with socket.socket() as caller, Embedded(None, early, ingress=f"127.0.0.1:{port}"):
+        assert caller.recv(4096).startswith(b"HTTP/1.1 200")
+
+
+def test_failed_registration_closes_the_port() -> None:
+    port, invalid = free_port(), Service("Invalid", elsewhere=True)
+
+    @invalid.handler(schedule="99 * * * *")
+    async def ping() -> None: ...
+
+    with pytest.raises(BadRequest), Embedded(None, invalid, ingress=f"127.0.0.1:{port}"):
+        pass
+    assert not is_listening(port)
