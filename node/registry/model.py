@@ -185,6 +185,8 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
     # When this program version was first found to be unneeded, or 0. See
     # ``node/workers/retirement.py``.
     unneeded_since_ms: int = 0
+    # The services that the program's code no longer has. See ``node/workers/removed_services.py``.
+    removed_services: tuple[str, ...] = ()
 
     @property
     def address(self) -> str:

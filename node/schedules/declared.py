@@ -28,10 +28,12 @@ METADATA = "perdure.schedule"
 def declared_schedules(registry: Registry) -> dict[str, Definition]:
     """Returns the schedules declared by each service's latest revision, keyed by schedule name.
 
-    Invalid declarations are logged and skipped.
+    Invalid declarations are logged and skipped. A removed service declares nothing.
     """
     schedules: dict[str, Definition] = {}
     for service, deployment in registry.latest.items():
+        if service in registry.deployments[deployment].removed_services:
+            continue
         for handler in registry.deployments[deployment].services[service].handlers.values():
             text = handler.metadata.get(METADATA)
             if text is None:

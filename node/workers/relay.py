@@ -90,6 +90,10 @@ class OtherNodes:
         """Returns the headers that tell a worker which nodes to connect to."""
         return self._headers(self._transport.me.node)
 
+    def receives_all_workers(self) -> bool:
+        """Returns whether this is one of the nodes that every worker connects to."""
+        return self._transport.me.node in self._workers()
+
     def find(self, name: str) -> NodeId | None:
         """Looks up the node that a worker wants to be relayed to.
 

@@ -1,9 +1,11 @@
 """Updates which revision of each service receives new calls, as workers come and go.
 
-The policy is in ``node/workers/stand_ins.py``. This module writes its decisions to the registry.
+The policy is in ``node/workers/stand_ins.py`` and ``removed_services.py``. This module writes their
+decisions to the registry.
 """
 
 import asyncio
+from collections.abc import Callable
 
 from perdure.core.errors import MetadataConflict, MetadataUnavailable
 from perdure.core.limits import CONNECTED_RETURN_MS, REGISTER_RETRY_MS
@@ -12,6 +14,7 @@ from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.registry.versions import host_of
 from perdure.node.ruleset.store import StartTask
+from perdure.node.workers.removed_services import WorkerStart, mark_removed
 from perdure.node.workers.stand_ins import follow_workers
 
 log = logger("handlers")
@@ -22,11 +25,17 @@ class LatestRevisions:
 
     For example, if a rollback replaces all v2 workers with v1 workers, v1 becomes the latest
     revision. If v2 workers reconnect later, v2 takes over again.
+
+    ``sees_all_workers`` is false on a node that can't lead partitions, which workers may bypass.
     """
 
-    def __init__(self, registry: RegistryStore, start_task: StartTask) -> None:
+    def __init__(
+        self, registry: RegistryStore, start_task: StartTask, sees_all_workers: Callable[[], bool]
+    ) -> None:
         self._registry = registry
         self._start_task = start_task
+        self._sees_all_workers = sees_all_workers
+        self._starts: dict[str, WorkerStart] = {}
         self._is_starting = True
         self._may_fall_back = False
         self._events = 0  # Counts worker changes, each of which allows one fallback.
@@ -34,7 +43,7 @@ class LatestRevisions:
         registry.on_change(self._write_if_outdated)
         start_task("handlers.reconnect", self._wait_for_workers())
 
-    async def on_announced(self, deployment: Deployment) -> None:
+    async def on_announced(self, deployment: Deployment, start: WorkerStart) -> None:
         """Recomputes the latest revisions, counting a new worker of ``deployment`` as connected.
 
         This is called during the worker's handshake. A service stays with its preferred version
@@ -43,10 +52,15 @@ class LatestRevisions:
         Raises:
             MetadataConflict, MetadataUnavailable: The registry can't be written now.
         """
+        known = self._registry.registry.deployments
+        self._starts = {id: each for id, each in self._starts.items() if id in known}
+        self._starts[deployment.id] = start
 
         def edit(registry: Registry) -> Registry:
             hosts = self._hosts() | {host_of(deployment)}
-            return follow_workers(registry, hosts, may_fall_back=True)
+            registry = follow_workers(registry, hosts, may_fall_back=True)
+            # It is too early to infer a rollback, because newer workers may be about to reconnect.
+            return mark_removed(registry, hosts, {}, may_remove=self._sees_all_workers())
 
         if edit(self._registry.registry) is not self._registry.registry:
             await self._registry.change(edit)
@@ -73,7 +87,9 @@ class LatestRevisions:
         return presence.connected | presence.reserve | presence.returning
 
     def _follow(self, registry: Registry) -> Registry:
-        return follow_workers(registry, self._hosts(), may_fall_back=self._may_fall_back)
+        hosts, may_remove = self._hosts(), self._may_fall_back and self._sees_all_workers()
+        registry = follow_workers(registry, hosts, may_fall_back=self._may_fall_back)
+        return mark_removed(registry, hosts, self._starts, may_remove=may_remove)
 
     def _write_if_outdated(self) -> None:
         if self._is_writing:

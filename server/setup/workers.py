@@ -45,6 +45,7 @@ from perdure.node.workers.registration import (
     id_of,
     uri_of,
 )
+from perdure.node.workers.removed_services import WorkerStart
 from perdure.node.workers.workers import Workers
 from perdure.server.setup.latest_revisions import LatestRevisions
 from perdure.web.connection_pool import HttpClient
@@ -86,10 +87,12 @@ class ConnectedPrograms:
         self._runtime = runtime
         self._clock, self._entropy, start_task = process
         self.hash_seed = HashSeedStore(metadata, self._entropy)
-        self._latest = LatestRevisions(registry, start_task)
         self._returning: dict[str, asyncio.TimerHandle] = {}
         client.on_workers_changed = self._on_workers_changed
         others, self._gate = cluster
+        self._latest = LatestRevisions(
+            registry, start_task, lambda: others is None or others.receives_all_workers()
+        )
         headers = others.headers if others is not None else list[tuple[bytes, bytes]]
         self.processes = workers.processes = ConnectedWorkers(
             client, headers, workers.on_connected, zone, self._are_heartbeats_forwarded
@@ -199,7 +202,8 @@ class ConnectedPrograms:
                 return outcome.registry
 
             await self._registry.change(edit)
-        await self._latest.on_announced(outcome.deployment)
+        start = WorkerStart(self._clock.now_ms(), announcement.is_beside)
+        await self._latest.on_announced(outcome.deployment, start)
         return self._describe(announcement, claimant, names, outcome)
 
     def _describe(

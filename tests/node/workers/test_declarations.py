@@ -143,7 +143,9 @@ def test_nodes_that_see_different_workers_settle_on_the_newest() -> None:
     async def settle() -> None:
         tasks = []
         first, _ = (
-            LatestRevisions(store, lambda _, work: tasks.append(asyncio.create_task(work)))
+            LatestRevisions(
+                store, lambda _, work: tasks.append(asyncio.create_task(work)), lambda: True
+            )
             for store in stores
         )
         first.on_workers_changed(has_left=True)

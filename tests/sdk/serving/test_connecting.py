@@ -1,6 +1,7 @@
 """``perdure run --connect``: processes with handlers connect to a server, and need no port."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -179,3 +180,28 @@ def _folders(folder: Path, *names: str) -> list[str]:
     for name in names:
         (folder / name).mkdir()
     return list(names)
+
+
+def test_schedules_follow_a_renamed_service_and_its_rollback(tmp_path: Path) -> None:
+    def scheduled() -> list[str]:
+        return [each["name"] for each in node.admin("GET", "perdure/schedules")["schedules"]]
+
+    program = tmp_path / "jobs.py"
+    with server(tmp_path / "data") as node, ExitStack() as previous:
+        for name in ("Mail", "Reports", "Mail"):
+            program.write_text(
+                "from perdure import Service\n"
+                f"service = Service('{name}')\n"
+                "@service.handler(schedule='0 2 * * *')\n"
+                "async def send() -> None: ...\n"
+                "shop = Service('Shop')\n"
+                "@shop.handler\n"
+                "async def buy() -> None: ...\n"
+            )
+            with ExitStack() as starting:
+                process = starting.enter_context(connected(program, node.ingress_url))
+                previous.close()
+                previous.push(starting.pop_all())
+            previous.callback(process.wait, 60)
+            previous.callback(process.terminate)
+            wait_for(scheduled, lambda names, name=name: names == [f"{name}/send"])
