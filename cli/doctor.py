@@ -34,7 +34,7 @@ from perdure.server.engine_processes.config import engine_process_count, process
 from perdure.server.machine_config import needed_processes
 
 _CLUSTER = "/perdure/cluster"
-_UNAUTHORIZED = 401
+_UNAUTHORIZED, _FORBIDDEN = 401, 403
 _COLOURS = {Level.CRITICAL: "red", Level.WARNING: "yellow", Level.OK: "green"}
 
 
@@ -70,7 +70,8 @@ def doctor(
 
     Checks the settings, data directory, disk space and sync time, ports, open file limit,
     certificates, clocks, other cluster members, etcd and the object store. If the node is running,
-    the problems from `perdure cluster status` are included too.
+    the problems from `perdure cluster status` are included too, as are nodes that serve different
+    versions of a program.
 
     Run this command on the node's machine, with the node's settings. It changes nothing, and
     reports each problem with its location and a suggested fix. Exits with code 1 if it finds a
@@ -118,12 +119,8 @@ def _examine(
     yield from check_file_system(machine.existing_folder(config.base_dir / config.node_name))
     folders = [(each, *machine.check_folder(each, has_users=has_users)) for each in processes]
     is_running = any(runs for _, runs, _ in folders)
-    ports = (each for one, runs, _ in folders for each in machine.check_ports(one, is_running=runs))
+    ports = [each for one, runs, _ in folders for each in machine.check_ports(one, is_running=runs)]
     yield from (each for _, _, found in folders for each in found)
-    # With --admin-url, the node may not use the configured ports, so they are checked only if it
-    # doesn't respond.
-    if admin_url is None:
-        yield from ports
     yield from machine.check_open_files()
     yield from lmdb_build.check_lmdb()
     yield from certificates.check_certificates(config, clock)
@@ -143,18 +140,26 @@ def _examine(
         make_tls = partial(trusting_only, own)  # this machine may not trust the issuing CA
     first = processes[0]
     local = socket_in(first.base_dir, first.node_name) if admin_url is None else None
+    client = AdminClient(url, read_token(), make_tls=make_tls)
+    if local is not None and _has_failures(ports):  # the node listens on other ports
+        client = AdminClient(url, socket_path=local)
     try:
-        client, document = _read_cluster(AdminClient(url, read_token(), make_tls=make_tls), local)
+        client, document = _read_cluster(client, local)
     except (InvalidConfiguration, NodeUnreachable, UnexpectedAnswer) as error:
         yield from ports
         yield _unanswered(error, url, is_running=is_running or admin_url is not None)
         return
     except AdminApiError as error:
+        if error.status not in (_UNAUTHORIZED, _FORBIDDEN):  # it may be another program
+            yield from ports
         what = f"the node rejected the request for the cluster's status: {error.message}"
         yield Finding(Level.CRITICAL, "node", what, url, "check the node's log")
         return
     yield ok("node", "the node is responding", url)
+    if admin_url is None:
+        yield from [_other_settings(config, is_running)] if _has_failures(ports) else ports
     yield from cluster.check_cluster(document)
+    yield from cluster.check_program_versions(client)
     yield from cluster.check_disk_reserve(client, url)
     yield from cluster.check_coverage(client)
     yield from api_keys.check_api_keys(client, clock)
@@ -177,6 +182,21 @@ def _read_cluster(client: AdminClient, local: Path | None) -> tuple[AdminClient,
     client.close()
     client = AdminClient(client.url, socket_path=local)
     return client, client.get(_CLUSTER)
+
+
+def _has_failures(findings: list[Finding]) -> bool:
+    return any(each.level is not Level.OK for each in findings)
+
+
+def _other_settings(config: Config, is_running: bool) -> Finding:
+    """Explains why the port checks failed, although a node is responding."""
+    advice = "run this command with the node's settings"
+    if is_running:
+        what = "the node listens on other ports than these settings specify"
+    else:
+        what = "the ports belong to a running node with another data directory"
+        advice += ", such as --base-dir. To start a second node, choose other ports"
+    return Finding(Level.NOTE, "ports", what, str(config.base_dir), advice)
 
 
 def _unanswered(error: PerdureError, url: str, *, is_running: bool) -> Finding:

@@ -2,15 +2,18 @@
 
 import os
 import socket
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, NoReturn
+from urllib.parse import urlsplit
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from tests.admin.api.running_node import RunningNode
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node
 from tests.cli.terminal import Terminal
@@ -19,9 +22,10 @@ from tests.support.ports import free_port
 from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
+from perdure.cli.admin_client import AdminClient
 from perdure.cli.checks import machine
 from perdure.cli.checks.certificates import check_certificates
-from perdure.cli.checks.cluster import check_clocks, check_cluster
+from perdure.cli.checks.cluster import check_clocks, check_cluster, check_program_versions
 from perdure.cli.checks.findings import Finding, Level
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.clock import SystemClock
@@ -369,6 +373,7 @@ def test_machine_without_problems(
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
     admin.documents["GET", "/perdure/checks"] = (200, {"checks": []})
+    admin.documents["GET", "/perdure/workers"] = (200, {"workers": []})
     store = f"snapshots.destination=file://{tmp_path}/snapshots"
     command = (*arguments(tmp_path), "--set", store, "--admin-url", admin.url)
     done = terminal.type(*command, "--json")
@@ -393,6 +398,7 @@ def test_node_with_an_address_of_its_own_may_have_other_ports(
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
     admin.documents["GET", "/perdure/checks"] = (200, {"checks": []})
+    admin.documents["GET", "/perdure/workers"] = (200, {"workers": []})
     with socket.create_server(("127.0.0.1", 0)) as closed:
         unused = f"http://127.0.0.1:{closed.getsockname()[1]}"
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -440,3 +446,34 @@ def test_running_node_must_answer(terminal: Terminal, tmp_path: Path) -> None:
         port = closed.getsockname()[1]
     done = terminal.type(*arguments(tmp_path), "--admin-url", f"http://127.0.0.1:{port}")
     assert (done.code, "can't connect" in done.out) == (1, True)
+
+
+def test_healthy_node_with_other_settings_is_not_critical(terminal, tmp_path, request) -> None:
+    running = RunningNode(tmp_path / "data")
+    running.start()
+    request.addfinalizer(running.stop)
+    for folder, address, words in (
+        (tmp_path / "other", urlsplit(running.admin_url).netloc, "another data directory"),
+        (tmp_path, f"127.0.0.1:{free_port()}", "other ports"),
+    ):
+        done = terminal.type(*arguments(folder), "--admin-address", address, "--json")
+        findings = [each for each in done.json["findings"] if each["check"] in ("ports", "node")]
+        assert [each["level"] for each in findings] == ["note", "ok"]
+        assert words in findings[0]["what"]
+
+
+@pytest.mark.parametrize(
+    ("other", "level", "where"),
+    [
+        ({"node": "b", "version": "2"}, Level.WARNING, "1 on a; 2 on b"),
+        ({"node": "b", "version": "1+Gpu"}, Level.OK, "1 on a, b"),
+        ({"node": "b", "version": "2", "is_draining": True}, Level.OK, "1 on a"),
+        ({"version": "2"}, Level.OK, "1 on a"),
+    ],
+)
+def test_nodes_with_different_code_are_named(admin, other, level, where) -> None:
+    workers = [{"program": "shop", **each} for each in ({"node": "a", "version": "1"}, other)]
+    admin.documents["GET", "/perdure/workers"] = (200, {"workers": workers})
+    with closing(AdminClient(admin.url)) as client:
+        (finding,) = check_program_versions(client)
+    assert (finding.level, finding.where) == (level, where)

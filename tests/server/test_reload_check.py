@@ -50,6 +50,7 @@ def test_incompatible_code_is_refused_or_reported(
             lambda checks: [f["count"] for each in checks for f in each["findings"]] == [8],
         )
         doctor = terminal.type("doctor", "--all", *url).out
+        assert ("the nodes serve the same version" in doctor) == (command != "run")
         assert "Shop/remind" in doctor and "compatibility: checked" in doctor
 
         if command == "run":

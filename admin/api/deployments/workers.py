@@ -42,6 +42,7 @@ class ServiceLimit(msgspec.Struct, kw_only=True):
 class ListedWorker(msgspec.Struct, kw_only=True):
     """A connected worker and its current activity.
 
+    - `node` is the node that started the worker. It is omitted for a remote worker.
     - `zone` defaults to the zone of the node that the worker connected to.
     - `last_ping_at` is when the worker last responded to a status request. A node sends one every
       five seconds.
@@ -55,6 +56,7 @@ class ListedWorker(msgspec.Struct, kw_only=True):
 
     id: str
     host: str
+    node: Given[str] = UNSET
     zone: Given[str] = UNSET
     pid: Count
     deployment: str
@@ -103,7 +105,9 @@ async def list_workers(context: Context, request: Request) -> WorkerList:
     )
     workers: dict[str, ListedWorker] = {}
     for worker in chain(local, *(listing.workers for listing in remote.results.values())):
-        if worker.id not in workers or worker.is_responsive > workers[worker.id].is_responsive:
+        known = workers.setdefault(worker.id, worker)
+        known.node = worker.node = known.node or worker.node  # only that node reports it
+        if worker.is_responsive > known.is_responsive:
             workers[worker.id] = worker
         if viewer is not None:
             worker.oldest_step = worker.services = UNSET
@@ -124,6 +128,7 @@ async def _describe(
     worker = ListedWorker(
         id=connected_worker.id,
         host=connected_worker.machine,
+        node=context.config.node_name if connected_worker.is_supervised else UNSET,
         zone=connected_worker.effective_zone(context.workers.zone) or UNSET,
         pid=connected_worker.pid,
         deployment=connected_worker.deployment,
