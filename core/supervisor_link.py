@@ -30,6 +30,7 @@ class Report(StrEnum):
     """The types of message that a worker sends to its supervisor."""
 
     READY = "ready"  # The text lists the worker's services.
+    DISCONNECTED = "disconnected"  # It has no connection to the server until the next READY.
     PROBLEM = "problem"  # The text explains why the worker can't become ready.
     REPLACE = "replace"  # The text explains why the worker should be replaced.
     STOPPED = "stopped"  # The worker has no work left, and is about to exit.

@@ -72,6 +72,8 @@ class WorkerGroup:
         outputs: Mapping[int, Show],
         env: Mapping[str, str] | None = None,
     ) -> None:
+        self.has_started = False
+        """Set by ``perdure run`` once all workers have become ready."""
         self.last_failure = ""
         """Why a current worker last exited or failed to start."""
         self.reload_failure = ""

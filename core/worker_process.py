@@ -46,6 +46,7 @@ class WorkerProcess:
     def __init__(self, name: str, outputs: Mapping[int, Show]) -> None:
         self.name = name
         self.services: list[str] | None = None  # known once it is ready
+        self.is_connected = False
         self.problem = ""
         self.connection_count = 0
         self.on_report: Callable[[Report, str], None] = lambda _, __: None
@@ -209,7 +210,9 @@ class WorkerProcess:
                 self._frozen_ms_max, self._ping_age_ms = int(text), None
                 continue
             if report is Report.READY:
-                self.services, self.problem = text.split(), ""
+                self.services, self.problem, self.is_connected = text.split(), "", True
+            elif report is Report.DISCONNECTED:
+                self.is_connected = False
             elif report is Report.STOPPED:  # it answers no more pings
                 self._frozen_ms_max, self._ping_age_ms = 0, None
             elif report is Report.PROBLEM and self.services is None:

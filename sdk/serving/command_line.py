@@ -14,7 +14,7 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from functools import partial
 from importlib.util import find_spec
 from typing import Any
@@ -81,6 +81,8 @@ def run(arguments: Sequence[str]) -> int:
         return int(done.code or 0)
     if options.only and options.connect is None:
         return _fail("--only needs --connect")
+    if options.ready_address is not None and options.connect is None:
+        return _fail("--ready-address needs --connect")
     if options.zone is not None:
         if options.connect is None:
             return _fail("--zone needs --connect")
@@ -204,6 +206,11 @@ def _add_connect_options(parser: argparse.ArgumentParser) -> None:
         "--zone",
         help="with --connect: availability zone of the workers; nodes prefer workers in their own "
         "zone (default: PERDURE_ZONE)",
+    )
+    parser.add_argument(
+        "--ready-address",
+        metavar="ADDRESS",
+        help="with --connect: serve the readiness probe `GET /ready` at HOST:PORT or :PORT",
     )
 
 
@@ -345,8 +352,13 @@ async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
     stop_signals = [*_STOP_SIGNALS, *_unclaimed_stop_signals()]
     stopped, loop = _watch_signals(), asyncio.get_running_loop()
     try:
-        # A registered address must keep its code, so only workers that connect can be reloaded.
-        async with accept_reloads(group, options.connect) if options.connect else nullcontext():
+        async with AsyncExitStack() as stack:
+            if options.connect:  # a registered address must keep its code, so it can't be reloaded
+                await stack.enter_async_context(accept_reloads(group, options.connect))
+            if options.ready_address is not None:
+                from perdure.sdk.serving.readiness import serve_readiness
+
+                await stack.enter_async_context(serve_readiness(options.ready_address, group))
             ends: list[Awaitable[object]] = [stopped.wait()]
             if _needs_hash_seed(options):
                 fetcher = SeedFetcher(options.connect)
@@ -414,6 +426,7 @@ async def _serve_connected(options: argparse.Namespace, link: SupervisorLink | N
     )
     if link is not None:
         connector.on_connected = lambda: link.report(Report.READY, " ".join(sorted(app.services)))
+        connector.on_disconnected = partial(link.report, Report.DISCONNECTED)
         endpoint.routes[FREEZE_LIMIT_PATH] = partial(_limit_freezes, link)
         endpoint.routes[ISOLATE_PATH] = children.on_request
     _tune_garbage_collection()

@@ -122,6 +122,7 @@ class Connector:
             "zone": os.environ.get(ZONE_VARIABLE, ""),
         }
         self.on_connected: Callable[[], None] = lambda: None  # called after each new connection
+        self.on_disconnected: Callable[[], None] = lambda: None  # called when none is left
         if is_beside:
             details["beside"] = 1  # other nodes use it only if they have no workers themselves
         self._details = urlencode(details)
@@ -129,7 +130,7 @@ class Connector:
         endpoint.on_drain = self._on_drain
         endpoint.credentials = self._on_check
         endpoint.server.on_head = self._on_head
-        endpoint.server.on_lost = self._wake_tasks
+        endpoint.server.on_lost = self._on_lost
 
     async def run(self) -> None:
         """Connects to the server, and reconnects as needed until cancelled or shut down."""
@@ -212,6 +213,11 @@ class Connector:
         for node, is_changed in self._wanted.items():
             if node not in ready:
                 is_changed.set()
+
+    def _on_lost(self) -> None:
+        if not any(each.is_connected for each in self._connections):
+            self.on_disconnected()
+        self._wake_tasks()
 
     def _on_head(self, exchange: Exchange) -> None:
         connection: Any = exchange.connection

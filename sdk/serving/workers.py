@@ -68,10 +68,9 @@ async def supervise(
         WorkerFailed: During the initial startup, a worker exited before becoming ready.
     """
     failures = list[int]()
-    has_started = False
 
     def on_crash(worker: WorkerProcess) -> bool:
-        if not has_started and worker.services is None:
+        if not group.has_started and worker.services is None:
             failures.append(worker.child.exit_code or 0)
         return not failures
 
@@ -81,7 +80,7 @@ async def supervise(
         await group.wait_until(lambda: failures or len(group.serving) == count)
         if failures:
             raise WorkerFailed(f"a worker can't start ({describe_exit(failures[0])})")
-        has_started = True
+        group.has_started = True
         on_ready(group.serving[0].services or [])
         await asyncio.gather(asyncio.Event().wait(), *(_accept(each, group) for each in listeners))
     finally:

@@ -57,7 +57,8 @@ def test_a_worker_runs_only_its_queue(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "mail_settings"}
     with server(tmp_path / "data") as node:
         command = [sys.executable, "-m", "django", "perdure", "--queues", "mail"]
-        command += ["--connect", node.ingress_url]
+        probe = f"127.0.0.1:{free_port()}"
+        command += ["--connect", node.ingress_url, "--ready-address", probe]
         with subprocess.Popen(
             command, env=environment, cwd=tmp_path, stderr=subprocess.PIPE, text=True
         ) as worker:
@@ -71,6 +72,8 @@ def test_a_worker_runs_only_its_queue(tmp_path: Path) -> None:
                     assert mail.return_value == [3]
                     other.refresh()
                     assert other.status == "READY"
+                with urlopen(f"http://{probe}/ready") as response:
+                    assert response.status == 200
             finally:
                 worker.terminate()
 
