@@ -31,7 +31,6 @@ from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE, size_default_executor
-from perdure.sdk.serving import workers
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.connecting import Connector, Program, check_url
 from perdure.sdk.serving.endpoint import Endpoint
@@ -324,6 +323,8 @@ def _worker_options(options: argparse.Namespace) -> WorkerOptions:
 
 
 def _make_group(options: argparse.Namespace) -> WorkerGroup:
+    from perdure.sdk.serving import workers  # only the supervisor needs it
+
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     for name in ("connect", "name", "version"):
         if (value := getattr(options, name)) is not None:
@@ -335,7 +336,8 @@ def _make_group(options: argparse.Namespace) -> WorkerGroup:
 
 
 async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
-    from perdure.sdk.serving.reloading import accept_reloads  # workers don't need these imports
+    from perdure.sdk.serving import workers  # only the supervisor needs these imports
+    from perdure.sdk.serving.reloading import accept_reloads
     from perdure.sdk.serving.seed_fetcher import SeedFetcher, check_program_while_waiting
 
     queue_stderr()
