@@ -758,8 +758,16 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
             "caller_skipped",
         )
     }
+    # A newer use of a workflow's key makes its own calls, so the earlier use's aren't retried.
+    replaced = {
+        site
+        for record, site in _failed_calls(history, history.ledger.before_retry)
+        if history.ledger.skipped.get(record.id) == "key_reused"
+        and _has_newer_use(history, site, record)
+    }
     for record, site in _failed_calls(history, history.ledger.before_retry):
         has_newer_use = history.is_reusable(site) and _has_newer_use(history, site, record)
+        has_newer_use |= any(each in replaced for each in site.lineage() if each is not site)
         is_superseded = site.call.unique == "replace" or has_newer_use or history.is_erased(site)
         is_excused = is_superseded or any(
             each in reported
