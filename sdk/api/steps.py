@@ -42,7 +42,6 @@ from perdure.sdk.runtime.handler_attempt import (
     running_handler_attempt,
 )
 from perdure.sdk.runtime.loop import DurableFuture
-from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.runtime.results import read_declared
 from perdure.sdk.runtime.step_errors import restore_step_error
 from perdure.sdk.serialization.closures import find_scope
@@ -273,10 +272,12 @@ class Step(Generic[P, R]):
 
     def _watch(self, result: StepResult[R], arguments: tuple[Any, ...]) -> None:
         """Sets up the checks for mistakes in how the handler uses this call."""
-        if strict_mode.is_enabled:
-            result.callers = tuple(find_callers())
         watch_future(result, self.name)
-        watch_changes(result, self.name, self._function, arguments)
+        if strict_mode.is_enabled:
+            from perdure.sdk.runtime.lost_changes import watch_changes  # unused in production
+
+            result.callers = tuple(find_callers())
+            watch_changes(result, self.name, self._function, arguments)
 
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:
         return commands.with_digest(command, digest_history(attempt))
