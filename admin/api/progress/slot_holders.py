@@ -94,7 +94,7 @@ async def _read_local(context: Context) -> SlotHolderList:
 
 def _slots_of(session: InvocationSession) -> Iterator[SlotKey]:
     store = session.ports.store
-    row = store.invocations.get(session.id)
+    row = store.invocations.get(session.id) if store.ruleset.rules else None
     if row is not None and row.spec.flow is not None and not store.released_slots.get(session.id):
         for pool in innermost_pools(row.spec.flow):
             yield from (("pool", key.decode()) for key in path_of(pool))
