@@ -314,10 +314,12 @@ class _Generator:
         return s.Story(sender, (s.Start(), stop, s.Start(after=self._pause())))
 
     def _await_in_own_pool(self) -> s.Story:
-        """Awaits a child or a grandchild that needs its caller's slot."""
+        """Awaits a chain of calls that need their callers' slot, directly or through a relay."""
         call = s.Call(self._token(), "pooled", (s.Work(self._token()),), is_awaited=True)
         if self._dice.random() < 0.5:
             call = s.Call(self._token(), "plain", (call,), is_awaited=True)
+        for _ in range(2):
+            call = s.Call(self._token(), "pooled", (call,), is_awaited=True)
         return s.Story(s.Call(self._token(), "pooled", (call,)), (s.Start(),))
 
     def _call_during_cleanup(self) -> s.Story:
