@@ -76,7 +76,7 @@ class Side:
 def agrees(entry=None, /, *, ignoring=()):
     """Declares an entry that must do the same in both runs, without any message from perdure.
 
-    Messages that contain one of the phrases in ``ignoring`` don't count.
+    Warnings that contain one of the phrases in ``ignoring`` don't count. A final error always does.
     """
     if entry is None:
         return partial(agrees, ignoring=ignoring)
@@ -119,6 +119,8 @@ def _make_test(entry, check, ignoring=()):
         durable.messages = [
             text for text in durable.messages if not any(phrase in text for phrase in ignoring)
         ]
+        if durable.error is not None:  # added last, so that it can't be ignored
+            durable.messages.append("".join(traceback.format_exception(durable.error)))
         declared[:] = services  # later tests would serve the entry's services by default
         record_property("differential", _classify(plain, durable))
         check(plain, durable)
@@ -180,7 +182,6 @@ def _observing(side):
             yield
         except Exception as error:  # bulkhead: a failure is one of the outcomes to compare
             side.error = error
-            side.messages.append("".join(traceback.format_exception(error)))
         finally:
             logger.removeHandler(collector)
     side.messages += [f"{each.filename}:{each.lineno}: {each.message}" for each in caught]

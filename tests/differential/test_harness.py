@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from tests.differential.harness import agrees, reports
 
-from perdure import step
+from perdure import awakeable, step
+from perdure.embed.testing.errors import Stuck
 
 
 @pytest.mark.parametrize("channel", ["effect", "request"])
@@ -30,6 +31,21 @@ def test_results_are_compared():
     with pytest.raises(AssertionError):
         entry(verdicts.__setitem__)
     assert verdicts == {"differential": "silent"}
+
+
+def test_final_error_cannot_be_ignored():
+    @agrees(ignoring=["waiting"])
+    def entry(side):
+        async def main(name):
+            if side.is_durable:
+                await awakeable(str)
+
+        return main
+
+    verdicts = {}
+    with pytest.raises(Stuck, match="waiting"):
+        entry(verdicts.__setitem__)
+    assert verdicts == {"differential": "message"}
 
 
 def test_calls_are_concurrent():
