@@ -21,6 +21,7 @@ try:
     from langgraph.errors import GraphRecursionError
     from langgraph.runtime import get_runtime
 
+    from perdure.ai import langgraph_cache as _cache  # noqa: F401
     from perdure.ai import langgraph_callbacks as _callbacks  # noqa: F401
     from perdure.ai import langgraph_memory as _memory  # noqa: F401
     from perdure.ai.langgraph_errors import FunctionPolicy
@@ -32,6 +33,7 @@ except ImportError as failure:
         "perdure.ai.langgraph needs langgraph 1.3 or newer: pip install 'perdure[langgraph]'"
     ) from failure
 
+from perdure.ai.mcp_labels import find_recorded_labels, watching_sessions
 from perdure.sdk import errors
 from perdure.sdk.api.steps import step
 from perdure.sdk.errors import StepFailed
@@ -40,7 +42,7 @@ from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.loop import HandlerExecutor, callback_interceptor, executors
 from perdure.sdk.runtime.lost_changes import watch_changes
-from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.source_location import find_raising_line, find_user_code
 from perdure.sdk.steps.caller_policy import using_policy
 
 __all__ = ["DurableModel", "durable", "to_state"]
@@ -53,6 +55,7 @@ with suppress(ImportError):  # LangGraph can be installed without LangChain's ag
 
 P = ParamSpec("P")
 R = TypeVar("R")
+_Async = Callable[..., Awaitable[Any]]
 
 _OPTIONS = "_perdure_step_options"
 
@@ -200,7 +203,11 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
                 raise ToolException(explain(error)) from error
             raise
 
-    steps = _as_step(call, tool.name, retry, timeout)
+    as_step = partial(_as_step, name=tool.name, retry=retry, timeout=timeout)
+    if getattr(function, "__module__", None) == "langchain.mcp.tools":
+        steps = _as_mcp_step(call, as_step, f"the tool {tool.name} at {find_user_code()}")
+    else:
+        steps = as_step(call)
 
     @wraps(function)
     async def read(*args: Any, **kwargs: Any) -> Any:
@@ -212,6 +219,25 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
     if callable(explain):
         changes["handle_tool_error"] = lambda error: error.args[0]
     return tool.model_copy(update=changes)
+
+
+def _as_mcp_step(call: _Async, as_step: Callable[[_Async], _Async], caller: str) -> _Async:
+    """Wraps an MCP tool in a step that records its session after its content and artifact."""
+
+    async def run(**arguments: Any) -> Any:
+        earlier = find_recorded_labels() if is_in_handler() else {}
+
+        @wraps(call)
+        async def call_and_label() -> Any:
+            with watching_sessions(earlier, caller) as labels:
+                result = await call(**arguments)
+            return (*result, labels) if labels else result
+
+        content, artifact, *labels = await as_step(call_and_label)()
+        earlier.update(*labels)
+        return content, artifact
+
+    return run
 
 
 def _with_options(tool: StructuredTool, options: dict[str, Any]) -> StructuredTool:

@@ -4,6 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Literal, cast
 from weakref import WeakValueDictionary
 
@@ -53,7 +54,7 @@ try:
 
     from perdure.ai.pydantic_clock import RunClock, move_clock, stamp
     from perdure.ai.pydantic_errors import decode_error, encode_error
-    from perdure.ai.pydantic_mcp import find_session, keeping_sessions
+    from perdure.ai.pydantic_mcp import call_unmanaged, find_session, keeping_sessions
     from perdure.ai.pydantic_streams import capture_events, restore_events, tap_events
     from perdure.ai.pydantic_tools import calling_tool, find_function, report_subagent
 except ImportError as failure:
@@ -63,6 +64,7 @@ except ImportError as failure:
     ) from failure
 
 from perdure.ai.event_packing import pack_events
+from perdure.ai.mcp_labels import find_recorded_labels
 from perdure.ai.model_requests import RequestPolicy
 from perdure.ai.refusals import has_final_status, is_bad_response, is_refused
 from perdure.sdk import errors
@@ -319,12 +321,15 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         has_run, clock = False, current().clock
         is_request = isinstance(operation_id, ModelRequestId)
         session = find_session(cache_key[-1], self._location) if _is_mcp(operation_id) else None
+        call = session.call if session else None
+        if isinstance(operation_id, ToolsetCallToolId) and operation_id.toolset_kind == "dynamic":
+            call = partial(call_unmanaged, earlier=find_recorded_labels(), location=self._location)
 
         async def attempt() -> dict[str, Any]:
             nonlocal has_run
             has_run = True
             try:
-                outcome = await session.call(body) if session else {"value": await body()}
+                outcome = await call(body) if call else {"value": await body()}
                 value: Any = outcome["value"]
                 if is_request and "events" in value:
                     outcome.update(value=value["response"], events=pack_events(value["events"]))
@@ -356,6 +361,8 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         move_clock(outcome["ended_ms"])
         if session is not None:
             session.label = outcome.get("session")
+        if "sessions" in outcome:
+            find_recorded_labels().update(outcome["sessions"])
         if "events" in outcome:
             return restore_events(outcome["value"], outcome["events"])
         return outcome["value"]

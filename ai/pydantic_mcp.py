@@ -8,15 +8,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
-from weakref import WeakKeyDictionary
 
+from perdure.ai.mcp_labels import Labels, label_session, watching_sessions
 from perdure.ai.mcp_sessions import Session, warn_of_lost_session
-from perdure.core.entropy import SystemEntropy
 from perdure.sdk.runtime.handler_attempt import current
 
 _METHOD_NOT_FOUND = -32601  # a JSON-RPC error code
-_entropy = SystemEntropy()
-_labels = WeakKeyDictionary[object, int]()
 _sessions = ContextVar[dict[str, "ToolsetSession"]]("mcp_sessions")
 
 
@@ -38,7 +35,7 @@ class ToolsetSession(Session):
                 if client.is_connected() and client.transport.get_session_id():
                     await _check_session(client)
                 value = await request()
-                label = _label_session(client)
+                label = label_session(client)
                 if label is None or getattr(client.transport, "keep_alive", False):
                     connection.retire()  # no state depends on it
         except BaseException:
@@ -72,6 +69,15 @@ def find_session(tool: Any, location: str) -> ToolsetSession:
     return sessions[toolset.id]
 
 
+async def call_unmanaged(
+    request: Callable[[], Awaitable[object]], earlier: Labels, location: str
+) -> dict[str, Any]:
+    """Calls a tool of a dynamic toolset, which opens its own sessions, and adds their labels."""
+    with watching_sessions(earlier, f"a dynamic toolset of the agent at {location}") as labels:
+        value = await request()
+    return {"value": value, "sessions": labels} if labels else {"value": value}
+
+
 class _Entry:
     """Enters a toolset, which stays connected until all its users have exited."""
 
@@ -93,15 +99,3 @@ async def _check_session(client: Any) -> None:
     except Exception as error:  # bulkhead: the step reconnects and retries
         if getattr(getattr(error, "error", None), "code", None) != _METHOD_NOT_FOUND:
             raise ConnectionError(f"the MCP session has ended: {error}") from error
-
-
-def _label_session(client: Any) -> int | None:
-    """Identifies a client's session, or returns None if the server can't tell sessions apart."""
-    if not client.is_connected():  # with credentials for each run, every call has its own client
-        return _entropy.bits(48)
-    transport = client.transport
-    if type(transport).__name__ == "StreamableHttpTransport":
-        has_session = transport.get_session_id() is not None
-    else:  # either a subprocess, or a protocol version with a handshake
-        has_session = hasattr(transport, "keep_alive") or client.initialize_result is not None
-    return _labels.setdefault(client.session, _entropy.bits(48)) if has_session else None

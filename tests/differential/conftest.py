@@ -1,10 +1,16 @@
-"""Prints how many entries agree, get a message, or differ silently."""
+"""Defines fixtures, and prints how many entries agree, get a message, or differ silently."""
 
 from collections import Counter
 
 import pytest
+from tests.differential.mcp_shop import serve_shop
 
 pytest.register_assert_rewrite("tests.differential.harness")
+
+
+@pytest.fixture
+def shop():
+    yield from serve_shop()
 
 
 def pytest_terminal_summary(terminalreporter):

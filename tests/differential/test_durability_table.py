@@ -65,7 +65,7 @@ ENTRIES = {
             "Subagent in an `async` tool": "test_subagent_is_rate_limited",
             "Subagent in a step": "test_plain_node_fails_after_its_subagent",
             "MCP call": "test_mcp_tool",
-            "MCP session state": "test_mcp_session_in_node",
+            "MCP session state": "test_stateful_mcp_server",
         },
     ),
 }

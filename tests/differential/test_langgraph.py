@@ -8,7 +8,7 @@ from datetime import date
 from typing import Annotated, TypedDict
 
 import pytest
-from fastmcp import FastMCP
+from fastmcp import Client, FastMCP
 from langchain.agents import create_agent, middleware
 from langchain.agents.structured_output import ToolStrategy
 from langchain.tools import ToolRuntime, tool
@@ -17,6 +17,7 @@ from langchain_core.callbacks import dispatch_custom_event, get_usage_metadata_c
 from langchain_core.messages import ToolMessage
 from langchain_core.output_parsers import StrOutputParser
 from langchain_openai import ChatOpenAI
+from langgraph.cache.memory import InMemoryCache
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.config import get_stream_writer
 from langgraph.errors import NodeError
@@ -24,10 +25,10 @@ from langgraph.func import entrypoint, task
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from langgraph.store.memory import InMemoryStore
-from langgraph.types import Command, RetryPolicy, Send, StreamWriter, interrupt
+from langgraph.types import CachePolicy, Command, RetryPolicy, Send, StreamWriter, interrupt
 from openai import LengthFinishReasonError
 from pydantic import AfterValidator, BaseModel, Field
-from tests.differential.harness import agrees, reports
+from tests.differential.harness import CALLERS, agrees, reports
 from tests.differential.provider import call, failing, script, structured, truncated
 
 from perdure import step
@@ -357,12 +358,39 @@ def test_mcp_tool(side):
     return asking(create_agent(make_model(side), tools), call("add", item="tea"))
 
 
+def connect_to(url):
+    from langchain.mcp import MCPAdapter
+
+    return MCPAdapter(Client(url, verify=False))  # loading certificates is slow
+
+
 @agrees(ignoring=["beta"])
-def test_mcp_session_in_node(side):
+def test_stateless_mcp_server(side, shop):
+    (add,) = asyncio.run(connect_to(shop.url).list_tools())
+    agent = create_agent(make_model(side), [side.wrap(durable, add)])
+    return asking(agent, call("add", item="tea"), call("add", item="milk"))
+
+
+@reports("lost any state", "in one step")
+def test_stateful_mcp_server(side, shop):
+    tools = {}
+    for name in CALLERS:  # concurrent calls would keep a shared client connected
+        (add,) = asyncio.run(connect_to(f"{shop.url}/stateful").list_tools())
+        tools[name] = side.pick(add, durable(add))  # reported
+
+    async def main(name):
+        return [(await tools[name].ainvoke({"item": item}))[0]["text"] for item in (name, "tea")]
+
+    return main
+
+
+@agrees(ignoring=["beta"])
+def test_mcp_session_in_node(side, shop):
     async def work(state):
-        async with make_mcp_adapter(side) as shop:
-            (add,) = await shop.list_tools()
+        async with connect_to(f"{shop.url}/stateful") as adapter:
+            (add,) = await adapter.list_tools()
             results = [await add.ainvoke({"item": item}) for item in ("tea", "milk")]
+        assert results[-1][0]["text"] == "tea, milk"
         return {"notes": [each[0]["text"] for each in results]}
 
     return running(make_graph(side.wrap(durable, work)))
@@ -473,6 +501,25 @@ def test_functional_api(side):
         return await shout(state["name"])
 
     return running(flow)
+
+
+@pytest.mark.parametrize("kind", ["node", "task"])
+@reports("work has a CachePolicy", "inside a step")
+def test_cache_policy(side, kind):
+    def work(state):
+        return {"notes": [state["name"]]}
+
+    @entrypoint(cache=InMemoryCache())
+    async def flow(state):
+        return await task(work, cache_policy=CachePolicy())(state)  # reported
+
+    builder = StateGraph(Notes).add_node(work, cache_policy=CachePolicy()).add_edge(START, "work")
+    graph = builder.compile(cache=InMemoryCache()) if kind == "node" else flow
+
+    async def main(name):
+        return await graph.ainvoke({"name": name})  # reported
+
+    return main
 
 
 @pytest.mark.parametrize("error", [ConnectionError, ValueError])
