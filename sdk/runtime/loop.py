@@ -468,6 +468,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
         If the attempt has ended, the cleanup runs immediately, because nothing else will drive the
         loop.
         """
+        if self.attempt is not None and not self.is_running():
+            # The collector may have interrupted code that is numbering or iterating over the tasks.
+            self.call_soon(self.close_generator, generator)
+            return
         cast("DurableTask[Any]", self.create_task(generator.aclose())).closes_generator = True
         if self.attempt is None:
             with self:

@@ -6,6 +6,7 @@ them for users.
 """
 
 import asyncio
+import gc
 import logging
 import sys
 import threading
@@ -37,6 +38,7 @@ def install_patches() -> None:
         _patch_as_completed,
         _patch_iscoroutine,
         _patch_primitives,
+        _patch_garbage_collector,
         _patch_thread_start,
         _patch_submit,
         _patch_logger_filter,
@@ -91,6 +93,27 @@ def _patch_iscoroutine() -> None:
 
 def _patch_primitives() -> None:
     observe_primitives(note_creation, check_wait)
+
+
+def _patch_garbage_collector() -> None:
+    """Hides a handler's loop from the finalizers that the garbage collector runs.
+
+    HTTP clients close themselves in a task on the running loop. That task would join an unrelated
+    invocation at an arbitrary point, even while its loop is creating or ending other tasks.
+    """
+    hidden: list[DurableLoop] = []  # at most one, because collections never overlap
+
+    def switch_loop(phase: str, _: object) -> None:
+        if phase == "start":
+            hidden.clear()  # a signal may have interrupted the previous call
+            if isinstance(loop := asyncio._get_running_loop(), DurableLoop):
+                hidden.append(loop)
+                # A synchronous handler's thread must not use the real loop.
+                asyncio._set_running_loop(None if loop.is_paused else loop.outer)
+        elif hidden:
+            asyncio._set_running_loop(hidden.pop())
+
+    gc.callbacks.append(switch_loop)
 
 
 def _patch_task_group() -> None:
