@@ -133,7 +133,8 @@ class _Generator:
         stories = (*(self._story() for _ in range(_STORIES)), self._rare_story())
         actions, is_sync = self._system_actions(), self._dice.random() < _SYNC_SHARE
         stories = (*stories[:-2], self._vary(stories[-2]), stories[-1])
-        return s.Scenario(stories, actions, replace(setup, has_sync_handlers=is_sync))
+        setup = replace(setup, has_sync_handlers=is_sync)
+        return s.Scenario(stories, actions, setup, self._service_pauses())
 
     # --- Choices ----------------------------------------------------------------------------------
 
@@ -396,6 +397,18 @@ class _Generator:
             s.Rerun(call.token, from_step, after_fix, interrupt, after=self._pause()),
             *(self._apply(verb, call) for verb in after),
         ]
+
+    def _service_pauses(self) -> tuple[s.PauseService, ...]:
+        dice = self._dice
+        return tuple(
+            s.PauseService(
+                dice.choice(self._targets),
+                dice.choice((0, 0.5, 3, 8, 15)),
+                dice.random() < 0.5,
+                after=self._pause(),
+            )
+            for _ in range(dice.choice((0, 0, 0, 0, 1, 2)))
+        )
 
     def _system_actions(self) -> tuple[s.Action, ...]:
         dice, actions = self._dice, list[s.Action]()

@@ -87,6 +87,11 @@ class History:
         resumes = repairs + self.requests(self.site_of(event.token), "resume")
         return any(event.at - _REQUEST_S <= each.at <= until for each in resumes)
 
+    def has_service_pause(self, since: float = 0, until: float = inf) -> bool:
+        """Returns whether any service may have been paused at some point in a period."""
+        pauses = zip(self.find(Kind.PAUSING_SERVICE), self.find(Kind.RESUMING_SERVICE), strict=True)
+        return any(pause.at <= until and since <= end.at + _REQUEST_S for pause, end in pauses)
+
     def has_unknown_outcome(self, site: Site) -> bool:
         """Returns whether a request of the story may have taken effect later, or twice."""
         return bool(self.find(Kind.NO_RESPONSE, token=site.story.call.token))

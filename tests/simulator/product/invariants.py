@@ -168,6 +168,19 @@ def named_hosts_are_respected(history: History) -> Verdicts:
             yield event.detail == host, event
 
 
+@invariant("While a service or a handler is paused, it starts no attempts and no further steps.")
+def paused_services_start_nothing(history: History) -> Verdicts:
+    starts = [(event.at, event.invocation) for event in history.find(Kind.ENTERED, Kind.ATTEMPTED)]
+    starts += [(step.began, step.invocation) for step in history.steps]
+    for pause in history.find(Kind.SERVICE_PAUSED):
+        end = next(each.at for each in history.find(Kind.RESUMING_SERVICE) if each.at >= pause.at)
+        for at, id in starts:
+            record = history.records.get(id)
+            if record and at > pause.at + _SLACK_S:
+                if pause.detail in (record.handler, record.handler.partition("/")[0]):
+                    yield at >= end, (pause, at, record)
+
+
 @invariant("Calls that wait for a missing host don't delay other calls, unless they share a key.")
 def missing_hosts_delay_nothing(history: History) -> Verdicts:
     def may_wait(story: s.Story) -> bool:
@@ -344,6 +357,8 @@ def backoffs_delay_nothing(history: History) -> Verdicts:
         if not rivals or history.requests(site, "pause"):
             continue
         due = max(rivals[0].at + rivals[0].detail[1], failure.at)
+        if history.has_service_pause(failure.at, due + _SLACK_S):
+            continue
         if due >= failure.at + BACKOFF_S - _SLACK_S or _is_deploying(history, due):
             continue
         if received := _in_race(history, Kind.RIVAL_RECEIVED, failure):
@@ -975,7 +990,7 @@ def pools_limit_rates(history: History) -> Verdicts:
 )
 def backfills_run_in_turn(history: History) -> Verdicts:
     steps = [step for step in history.ledger.executions if step.token == SCHEDULED_TOKEN]
-    if history.find(Kind.DEPLOYING):  # a deadline may pass while the worker restarts
+    if history.find(Kind.DEPLOYING, Kind.PAUSING_SERVICE):  # a deadline may pass in the meantime
         return
     for event in history.find(Kind.BACKFILLED):
         is_in_turn = all(first.ended <= second.began for first, second in combinations(steps, 2))

@@ -53,6 +53,8 @@ class Kind(StrEnum):
     BULK = auto()  # the verb (the token is that of the story's call)
     ERASING = auto()  # whether by key
     DEPLOYING = auto()
+    PAUSING_SERVICE = auto()  # the service or handler
+    RESUMING_SERVICE = auto()
     DISRUPTING = auto()  # (also recorded afterwards, for faults that the backend has caused)
     RESUMING = auto()  # when the repair phase requested the listing that showed it as paused
     RETRYING = auto()  # (in the repair phase, once the bug is fixed)
@@ -66,6 +68,7 @@ class Kind(StrEnum):
     DEPLOYED = auto()  # the release
     UPGRADED = auto()  # (only if the run began on the previous apply version)
     CONNECTED = auto()  # the invocations as they were listed before the late host connected
+    SERVICE_PAUSED = auto()  # the service or handler
     BACKFILLED = auto()  # the number of runs
     SERVED = auto()
     REJECTED = auto()  # the status and the message

@@ -40,6 +40,7 @@ from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker import step_owners
 from perdure.node.invoker.blocking_callers import BlockingCallers
+from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.placement import WorkerPlacement
 from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.partition import pending_admissions
@@ -178,6 +179,15 @@ _KILL = s.Manage("kill", 1, after=2)
 _CHILD_MISSES_DEADLINE = _handler(s.Call(2, body=(s.Sleep(9),), is_awaited=True, deadline=2))
 
 _CALLS = [
+    Mutation(
+        "paused-services-start-nothing",
+        "a pause stops running attempts",
+        patch.object(InvocationSession, "on_handler_paused", _nothing),
+        s.Scenario(
+            (s.Story(_handler(s.Work(2, seconds=3), s.Work(3)), (s.Start(),)),),
+            pauses=(s.PauseService(after=1),),
+        ),
+    ),
     Mutation(
         "stops-spare-later-calls",
         "a call doesn't join an invocation that is being cancelled",

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -25,6 +25,7 @@ from tests.simulator.product.stored_rows import tables_containing
 from perdure import SendsRefused, Started, TerminalError, Unreachable
 
 QUESTIONS = (Kind.ASKED, Kind.AWAITS_SIGNAL, Kind.AWAITS_PROMISE)
+_SERVICES = {"object": "Thing", "workflow": "Flow"}  # of the targets outside ``Jobs``
 _ADMIN_PATHS = {  # of the verbs for which the client has no method
     "start": "/perdure/invocations/{}/start",
     "purge-journal": "/invocations/{}/purge-journal",
@@ -100,6 +101,29 @@ class Operator:
                     await self.backend.disrupt()
                 case _:
                     raise AssertionError(f"{action} belongs in a story")
+
+    async def pause_service(self, action: s.PauseService) -> None:
+        service = _SERVICES.get(action.target, "Jobs")
+        is_whole = action.is_whole or action.target not in self._program.handlers
+        name = service if is_whole else f"{service}/{action.target}"
+        path = f"/perdure/services/{name.replace('/', '/handlers/')}"
+        with self.request():
+            self.ledger.record(Kind.PAUSING_SERVICE, detail=name)
+            await self.admin("POST", f"{path}/pause")
+            self.ledger.record(Kind.SERVICE_PAUSED, detail=name)
+        await asyncio.sleep(action.seconds)
+        with self.request():
+            self.ledger.record(Kind.RESUMING_SERVICE)
+            await self.admin("POST", f"{path}/resume")
+
+    async def resume_services(self) -> None:
+        """Ends the pauses that remain because a fault has interrupted a request."""
+        names = {event.detail.partition("/")[0] for event in self.ledger.find(Kind.PAUSING_SERVICE)}
+        while names and self.ledger.find(Kind.NO_RESPONSE, Kind.REJECTED, token=0):
+            await asyncio.sleep(1)
+            with suppress(Unreachable):
+                await self.admin("POST", f"/perdure/services/{min(names)}/resume")
+                names.remove(min(names))
 
     async def perform(self, action: s.Action, story: s.Story) -> None:
         """Performs an action of a story."""

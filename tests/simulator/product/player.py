@@ -42,6 +42,7 @@ async def play(scenario: s.Scenario, backend: Backend, world: World) -> None:
         upgrade = asyncio.create_task(_watch_upgrade(operator))
         await asyncio.gather(
             _perform_all(scenario.actions, operator.perform_for_system),
+            _perform_all(scenario.pauses, operator.pause_service),
             *(
                 _perform_all(story.actions, partial(operator.perform, story=story))
                 for story in scenario.stories
@@ -49,6 +50,7 @@ async def play(scenario: s.Scenario, backend: Backend, world: World) -> None:
         )
         await backend.heal()
         await upgrade
+        await operator.resume_services()
         _note_faults(operator)
         _look_for_plaintext(operator)
         await _Repair(operator).run()

@@ -260,6 +260,14 @@ class Backfill(Action):
     runs: int = 1
 
 
+class PauseService(Action):
+    """Pauses the handler of a target, or its whole service, and resumes it after ``seconds``."""
+
+    target: Target = "plain"
+    seconds: float = 5
+    is_whole: bool = False
+
+
 class Disrupt(Action):
     """Injects a fault."""
 
@@ -298,3 +306,4 @@ class Scenario(Value):
     stories: tuple[Story, ...] = ()
     actions: tuple[Action, ...] = ()
     setup: Setup = Setup()
+    pauses: tuple[PauseService, ...] = ()  # concurrent with the actions
