@@ -32,6 +32,7 @@ class MessageType(IntEnum):
     POOLED = 0x03E4  # from the server, after Start: every step retry needs a permit
     PERMIT_REQUEST = 0x03E5  # a step's name, or empty to withdraw the request (rate_limits.py)
     PERMIT = 0x03E6  # from the server, empty: allows one retry
+    HANDLER_PAUSED = 0x03E7  # from the server, empty: don't start or retry any more steps
     RECALLED = 0x03E8  # empty: ends an attempt whose steps were all waiting for a slot
     PUBLICATION = 0x03F0  # a ``Publication`` (stream_frames.py)
     STORED = 0x03F1  # from the server: ``Stored``, which acknowledges a publication

@@ -406,14 +406,23 @@ class AttemptStream:
             self._stream.reset()
             self._on_closed()
 
-    def wind_down(self, *, keeps_timeouts: bool = False) -> None:
+    def stop_for_pause(self) -> None:
+        """Winds the attempt down without shortening its timeouts, because its handler is paused.
+
+        perdure's SDK is also told to hold back the steps that are queued or backing off.
+        """
+        if self._phase is Phase.OPEN:
+            self._is_suspending_early = True
+            if self.protocol.capabilities.retry_times:
+                self._send([encode_frame(MessageType.HANDLER_PAUSED, b"")])
+            self.wind_down()
+
+    def wind_down(self) -> None:
         """Ends the attempt gracefully.
 
         The request body is closed once the replay has been sent. The service then receives no more
-        notifications, so it suspends when it next has to wait. A silent attempt is aborted after
-        the abort timeout, which follows the inactivity timeout if ``keeps_timeouts`` is true.
+        notifications, so it suspends when it next has to wait.
         """
-        self._is_suspending_early |= keeps_timeouts and self._phase is Phase.OPEN
         self._is_bidirectional = False
         if self._phase is Phase.OPEN:
             self.last_activity = self._loop.time()

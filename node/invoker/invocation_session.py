@@ -512,7 +512,7 @@ class InvocationSession:
     def on_handler_paused(self) -> None:
         """Lets a running attempt finish its steps, and ends any wait except a retry delay."""
         if self.state.attempt is not None:
-            self.state.attempt.wind_down(keeps_timeouts=True)
+            self.state.attempt.stop_for_pause()
         elif isinstance(self.state, Wait | Queued) and not isinstance(self.state, BackingOff):
             self._wait_until(0.0)
 

@@ -139,7 +139,7 @@ class Journal:
         self.input = b""
         self._input_fields: wire.Fields = []
         self.notifications: deque[Notification] = deque()
-        self.is_input_closed = False
+        self.is_input_closed = self.is_handler_paused = False
         self.is_ended = False
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self._recorded: deque[Command] = deque()
@@ -206,6 +206,8 @@ class Journal:
                 self.on_stored(payload)
             elif kind == MessageType.POOLED:
                 self.is_pooled, self.is_rate_limited = True, payload == RATE_LIMITED
+            elif kind == MessageType.HANDLER_PAUSED:
+                self.is_handler_paused = True
             elif kind == MessageType.PERMIT and self.on_permit is not None:
                 self.on_permit()
         if self._reader.oversize is not None:

@@ -72,6 +72,10 @@ class LiveStep(Protocol):
         """Drops a queued step, which a later attempt will start again."""
         ...
 
+    def leave_queue(self) -> None:
+        """Holds the step back if it is still queued, because its handler has been paused."""
+        ...
+
     def cancel(self) -> None: ...
 
     def when_ended(self, callback: Callable[[], None]) -> None: ...
@@ -250,7 +254,7 @@ class KeptResult:
     def cancel(self) -> None:
         self._live.remove(self)
 
-    withdraw = cancel
+    withdraw = leave_queue = cancel
 
     def when_ended(self, callback: Callable[[], None]) -> None:
         callback()

@@ -85,6 +85,11 @@ class RetryDelays:
             step, NotDue(0, f"step {step.name} is waiting for its start to be recorded")
         )
 
+    async def hold(self, step: WaitingStep) -> None:
+        """Leaves a step of a paused handler to the next attempt, without counting a failure."""
+        self._deferred[step] = lambda: None
+        await self._block(step, NotDue(0, f"step {step.name} is waiting: its handler is paused"))
+
     async def _block(self, step: WaitingStep, error: BaseException) -> None:
         self._may_retry.clear()
         try:

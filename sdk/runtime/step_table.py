@@ -263,6 +263,10 @@ class StepTable:
         No more results or acknowledgements can arrive after this.
         """
         self._journal.is_input_closed = True
+        if self._journal.is_handler_paused and self.live is not None:
+            for step in [*self.live.steps.values()]:
+                if step.is_queued:
+                    step.leave_queue()
         if self.permits is not None:
             self.permits.update_soon()
         self.streams.end()

@@ -23,7 +23,7 @@ from perdure.sdk.steps.step_options import StepOptions
 
 
 class Refusal(Enum):
-    """The reason why an at-most-once step's function must not be called."""
+    """The reason why a step's function must not be called. Most concern at-most-once steps."""
 
     # An earlier attempt may have called it.
     OUTCOME_UNKNOWN = auto()
@@ -31,6 +31,8 @@ class Refusal(Enum):
     UNSUPPORTED = auto()
     # This attempt of the invocation can no longer receive a confirmation.
     UNCONFIRMED = auto()
+    # An operator has paused the handler.
+    HANDLER_PAUSED = auto()
 
 
 class FailedAttempt(NamedTuple):

@@ -40,7 +40,7 @@ from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps import running
 from perdure.sdk.steps.caller_policy import caller_policy, consult_caller
-from perdure.sdk.steps.current_step import running_step
+from perdure.sdk.steps.current_step import lock, running_step
 from perdure.sdk.steps.except_clauses import warn_of_except_clauses
 from perdure.sdk.steps.failure_history import (
     find_crash,
@@ -98,6 +98,7 @@ class StepExecution:
     digest = announcement = b""  # as recorded; see ``work_digests.py``
     _failure_at_ms = 0
     _is_cancelled = False
+    _has_left_queue = False
     _is_progress_due = False
     _attempt: StepAttempt | None = None
     _live: LiveSteps | None = None
@@ -282,6 +283,14 @@ class StepExecution:
         self._attempt.withdraw()
         self.stop_waiting()
         self._live.remove(self)
+
+    def leave_queue(self) -> None:
+        with lock:  # stops a thread from starting the step after the check
+            if self.is_queued and not self._has_left_queue:
+                assert self._attempt is not None and self._task is not None, "it is queued"
+                self._has_left_queue = True
+                self._attempt.withdraw()
+                self._task.cancel()
 
     def stop_waiting(self) -> None:
         live, task = self._live, self._task
@@ -506,9 +515,10 @@ class StepExecution:
         return await self._try_until_done()
 
     async def _on_refusal(self, refusal: Refusal) -> Failure | None:
-        assert self._guard is not None, "it has refused"
         handler_attempt = self._handler_attempt
         match refusal:
+            case Refusal.HANDLER_PAUSED if not handler_attempt.is_over:
+                await delays_of(handler_attempt).hold(self)
             case Refusal.OUTCOME_UNKNOWN:
                 error = lose_outcome(self.name, None)
                 log_fault(f"step {self.name} of {handler_attempt.description}", error, is_last=True)
@@ -518,6 +528,7 @@ class StepExecution:
                 log_fault(handler_attempt.description, reason)
                 await self._pause(reason)
             case Refusal.UNCONFIRMED if not handler_attempt.is_over:
+                assert self._guard is not None, "it has refused"
                 await delays_of(handler_attempt).defer(
                     self, partial(self._guard.hand_over, handler_attempt)
                 )
@@ -636,6 +647,8 @@ class StepExecution:
 
     async def _try(self) -> Any:
         """Waits for a slot, and then calls the step's function once or returns a ``Refusal``."""
+        if self._handler_attempt.journal.is_handler_paused and self._can_be_held:
+            return Refusal.HANDLER_PAUSED
         attempt = self._attempt = cast("StepAttempt", running_step.get())
         slots, in_thread = self._handler_attempt.slots, self.call.runner is Runner.THREAD
         turn = slots.request(in_thread, self._start.id) if slots is not None else None
@@ -662,6 +675,8 @@ class StepExecution:
             return await run_attempt(self.call, attempt, early)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
+            if self._has_left_queue and not self._is_cancelled and task and not task.uncancel():
+                return Refusal.HANDLER_PAUSED
             if self._is_cancelled or task is None or task.cancelling():
                 raise
             raise RuntimeError("something that the step was awaiting was cancelled") from error
@@ -671,6 +686,11 @@ class StepExecution:
             running.set_executing(self, False)
             if slots is not None:
                 slots.release(in_thread, turn)
+
+    @property
+    def _can_be_held(self) -> bool:
+        """False if the function has just run inline, or its only start is already recorded."""
+        return self._early is None and not (self._guard and self._guard.has_start)
 
     def _on_thread(self, attempt: StepAttempt) -> None:
         if self._attempt is attempt:

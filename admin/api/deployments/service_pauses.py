@@ -35,25 +35,32 @@ async def pause_service(context: Context, request: Request) -> Pause:
 
     Running attempts stop after their current steps.
     """
-    return await _pause(context, request.parameters["service"])
+    return await _pause(context, _target_of(request))
 
 
 @ROUTES.add("POST", f"{_SERVICE}/resume", permission=Permission.ACT, errors=(404, 503))
 async def resume_service(context: Context, request: Request) -> Resumed:
     """Resume a service, including any handlers that were paused separately."""
-    return await _resume(context, request.parameters["service"])
+    return await _resume(context, _target_of(request))
 
 
 @ROUTES.add("POST", f"{_HANDLER}/pause", permission=Permission.ACT, errors=(404, 501, 503))
 async def pause_handler(context: Context, request: Request) -> Pause:
     """Pause one handler of a service."""
-    return await _pause(context, "{service}/{handler}".format_map(request.parameters))
+    return await _pause(context, _target_of(request))
 
 
 @ROUTES.add("POST", f"{_HANDLER}/resume", permission=Permission.ACT, errors=(404, 409, 503))
 async def resume_handler(context: Context, request: Request) -> Resumed:
     """Resume one handler. This fails while its whole service is paused."""
-    return await _resume(context, "{service}/{handler}".format_map(request.parameters))
+    return await _resume(context, _target_of(request))
+
+
+def _target_of(request: Request) -> str:
+    service, handler = request.parameters["service"], request.parameters.get("handler")
+    if "/" in service:  # It would name a handler, without that handler's permission check.
+        raise ServiceNotFound(f"there is no service {service!r}")
+    return service if handler is None else f"{service}/{handler}"
 
 
 async def _pause(context: Context, target: str) -> Pause:

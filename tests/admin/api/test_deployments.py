@@ -354,3 +354,20 @@ def test_restart_from_entry_keeps_journal_prefix(empty: RunningNode) -> None:
     fresh = response.json()["new_invocation_id"]
     journal = empty.wait_status(fresh, "completed")["journal"]
     assert [entry["type"] for entry in journal] == [entry["type"] for entry in old.values()]
+
+
+@pytest.mark.slow
+def test_pause_and_resume(empty: RunningNode) -> None:
+    def post(path: str) -> Any:
+        return empty.admin("POST", f"/perdure/services/{path}")
+
+    _, deployment = register(empty)
+    for unknown in ("Nope", "Flow/handlers/nope", "Flow%2Frun"):
+        assert post(f"{unknown}/pause").status == post(f"{unknown}/resume").status == 404
+    assert post("Flow/resume").json() == {"resumed": []}
+    pauses = [post("Flow/pause").json(), post("Flow/handlers/run/pause").json()]
+    assert post("Flow/pause").json() == pauses[0]
+    assert empty.admin("GET", "/services/Flow").json()["pauses"] == pauses
+    assert post("Flow/handlers/run/resume").status == 409
+    empty.admin("DELETE", f"/deployments/{deployment['id']}?force=true")
+    assert post("Flow/resume").json() == {"resumed": pauses}

@@ -11,7 +11,7 @@ from tests.support.polling import wait_for
 from perdure import Cancelled, Service, SyncClient, TerminalError
 
 PROGRAM = """
-import asyncio
+import asyncio, time
 from pathlib import Path
 from perdure import Pool, Retry, Service, step
 
@@ -33,6 +33,27 @@ async def deliver(name: str) -> str:
 @mail.handler(pools=pool)
 async def ping(text: str) -> str:
     return text
+
+@step(retry=Retry(tries=1))
+def post(number: int) -> int:
+    with open(folder / "sent", "a") as file:
+        print(number, file=file)
+    while not (folder / "open").exists():
+        time.sleep(0.01)
+    return number
+
+@mail.handler
+async def broadcast(count: int) -> int:
+    return len(await asyncio.gather(*map(post, range(count))))
+
+@step(retry=Retry(tries=10_000, first=0.01, longest=0.01))
+async def knock() -> None:
+    (folder / "sent").touch()
+    (folder / "open").read_text()
+
+@mail.handler
+async def insist() -> None:
+    await knock()
 """
 
 mail = Service("Mail", elsewhere=True)
@@ -40,6 +61,21 @@ mail = Service("Mail", elsewhere=True)
 
 @mail.handler
 async def deliver(name: str) -> str: ...
+
+
+@mail.handler
+async def broadcast(count: int) -> int: ...
+
+
+@mail.handler
+async def insist() -> None: ...
+
+
+def wait_until_held(node: Server, id: str) -> None:
+    wait_for(
+        lambda: node.admin("GET", f"perdure/invocations/{id}/why")["sentence"],
+        lambda sentence: "services resume Mail" in sentence,
+    )
 
 
 def services(node: Server, *arguments: str) -> str:
@@ -89,3 +125,27 @@ def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
             assert "Resumed Mail/deliver" in services(node, "resume", "Mail")
             assert (running.result(), queued.result()) == ("A", "B")
             assert sorted(sent.read_text().split()) == ["a-1", "a-2", "b-1", "b-2"]
+
+
+@pytest.mark.slow
+def test_worker_holds_back_steps_that_are_queued_or_backing_off(tmp_path: Path) -> None:
+    program, sent, count = tmp_path / "mail.py", tmp_path / "sent", 400  # more than its threads
+    program.write_text(PROGRAM)
+    with (
+        server(tmp_path / "data") as node,
+        SyncClient(node.ingress_url, admin_url=node.admin_url) as client,
+        worker_on_host(program, node, "one"),
+    ):
+        retrying = client.send(insist)
+        wait_for(sent.exists)
+        mailing = client.send(broadcast, count)
+        wait_for(sent.read_text)
+        node.admin("POST", "perdure/services/Mail/pause")
+        wait_until_held(node, retrying.id)
+        (tmp_path / "open").touch()
+        wait_until_held(node, mailing.id)
+        assert len(sent.read_text().split()) < count
+
+        node.admin("POST", "perdure/services/Mail/resume")
+        assert (mailing.result(), retrying.result()) == (count, None)
+        assert sorted(map(int, sent.read_text().split())) == [*range(count)]

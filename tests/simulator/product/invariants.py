@@ -176,9 +176,9 @@ def paused_services_start_nothing(history: History) -> Verdicts:
         end = next(each.at for each in history.find(Kind.RESUMING_SERVICE) if each.at >= pause.at)
         for at, id in starts:
             record = history.records.get(id)
-            if record and at > pause.at + _SLACK_S:
-                if pause.detail in (record.handler, record.handler.partition("/")[0]):
-                    yield at >= end, (pause, at, record)
+            is_covered = record and f"{record.handler}/".startswith(f"{pause.detail}/")
+            if is_covered and at > pause.at + _SLACK_S:
+                yield at >= end, (pause, at, record)
 
 
 @invariant("Calls that wait for a missing host don't delay other calls, unless they share a key.")

@@ -3,7 +3,7 @@
 import { content, handlerKind, KINDS } from "../lib/services.js";
 import { readable } from "../lib/times.js";
 import { path, useData } from "../parts/api.js";
-import { Empty, Heading, Missing } from "../parts/basics.js";
+import { Ago, Empty, Heading, Missing } from "../parts/basics.js";
 import { Act } from "../parts/forms.js";
 import { Gathering } from "../parts/gathering.js";
 import { html } from "../parts/html.js";
@@ -38,6 +38,7 @@ export default function Service({ parts }) {
       <p class="subject-line muted"><a href="services">Services</a>${handlerName && html` / <a href=${address(["services", name])}>${name}</a>`}</p>
       <${Heading} title=${title}>${handlerName ?? name}${!handlerName && html` <span class="count">${KINDS[/** @type {keyof typeof KINDS} */ (service.ty)]}</span>`}<//>
       ${handlerName ? handlers.map((/** @type {any} */ each) => html`<${Signature} of=${each} />`) : service.documentation && html`<p class="lead">${service.documentation}</p>`}
+      ${handlers.length > 0 && html`<${Pauses} of=${service} target=${title} onDone=${data.reload} />`}
     </header>
     <div class="columns">
       <div class="column-main">
@@ -77,6 +78,26 @@ export default function Service({ parts }) {
         )}
       </dl></aside>
     </div>
+  `;
+}
+
+/** @param {string} target  A service, or `Service/handler`. */
+function pathOf(target) {
+  const [service, handler] = target.split("/");
+  return handler ? path`perdure/services/${service}/handlers/${handler}` : path`perdure/services/${service}`;
+}
+
+/** The pauses that affect a service or a handler, with buttons to pause and resume. @param {{ of: any, target: string, onDone: () => void }} props */
+function Pauses({ of, target, onDone }) {
+  const covers = (/** @type {any} */ pause) => [of.name, target].includes(pause.target);
+  const pauses = (of.pauses ?? []).filter((/** @type {any} */ pause) => target === of.name || covers(pause));
+  return html`
+    ${pauses.map((/** @type {any} */ pause) => html`<div class="lead" key=${pause.target}>
+      <strong class="bad">${pause.target} was paused</strong> <${Ago} at=${pause.since} />. Its calls are waiting.${" "}
+      ${may("invocations") && html`<${Act} title="Resume" target=${`${pathOf(pause.target)}/resume`} question=${`All waiting calls to ${pause.target} will run.`} onDone=${onDone} />`}
+    </div>`)}
+    ${may("invocations") && !pauses.some(covers) && html`<div class="actions"><${Act} title="Pause" target=${`${pathOf(target)}/pause`} onDone=${onDone}
+      question=${`Calls to ${target} are still accepted, but wait until you resume it. Running attempts stop after their current steps.`} /></div>`}
   `;
 }
 

@@ -40,7 +40,9 @@ export default function Services() {
         const inFlight = Object.values(counts).reduce((sum, count) => sum + Number(count), 0);
         const p95 = percentile(ended.durations, 0.95);
         return html`<tr key=${name}>
-          <td><a class="row-link" href=${address(["services", name])}>${name}</a> <span class="muted">${KINDS[/** @type {keyof typeof KINDS} */ (ty)] ?? ty}</span>${!service.public && html` <span class="tag">private</span>`}</td>
+          <td><a class="row-link" href=${address(["services", name])}>${name}</a> <span class="muted">${KINDS[/** @type {keyof typeof KINDS} */ (ty)] ?? ty}</span>${!service.public && html` <span class="tag">private</span>`}${service.pauses?.map(
+            (/** @type {any} */ { target }) => html` <span class="tag bad">${target === name ? "paused" : `${target.split("/")[1]} paused`}</span>`,
+          )}</td>
           <td class="muted wide">${handlers.length > NAMES_MAX ? counted(handlers.length, "handler") : handlers.map((/** @type {any} */ each) => each.name).join(", ")}</td>
           <td class="end number">${inFlight ? html`<a href=${address(["invocations"], { view: "flight", service: name })}>${grouped(inFlight)}</a>` : "–"}</td>
           <td class="end number">${history ? rateText(ended.ended / minutes) : ""}</td>
