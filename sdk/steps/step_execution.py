@@ -234,7 +234,7 @@ class StepExecution:
         slots, crash = self._handler_attempt.slots, self._handler_attempt.steps.crash
         is_observed = tracing.is_used() or self.call.middleware or running.watcher or crash
         may_wait = self.failed_attempts or self._guard or (slots is not None and slots.is_limited)
-        return bool(is_observed or may_wait)
+        return bool(is_observed or may_wait or self._handler_attempt.journal.is_handler_paused)
 
     def _inherit(self, earlier: LiveStep | None) -> None:
         """Restores what the server and an ``earlier`` execution know about the step's attempts."""

@@ -34,7 +34,7 @@ def test_processes_of_a_program_are_shown(
         page.get_by_role("dialog").get_by_role("button", name="Reset").click()
         page.get_by_text("overrides code").wait_for(state="detached")
         assert running.admin("GET", "services/Ledger")["public"]
-        _pause_and_resume(visitor)
+        _pause_and_resume(page, f"{running.url}/ui/")
         page = visitor.open(f"deployments/{id}")
         page.get_by_role("heading", name="ledger, version").wait_for()
         page.get_by_text("1 worker on").wait_for()
@@ -46,15 +46,16 @@ def test_processes_of_a_program_are_shown(
         running.admin("DELETE", f"deployments/{id}?force=true")
 
 
-def _pause_and_resume(visitor: Visitor) -> None:
-    def confirm(address: str, action: str, next_action: str) -> None:
-        page = visitor.open(address)
+def _pause_and_resume(page, ui: str) -> None:
+    def confirm(action: str, next_action: str) -> None:
+        page.goto(f"{ui}services/Ledger/book")
         page.get_by_role("button", name=action, exact=True).click()
         page.get_by_role("dialog").get_by_role("button", name=action).click()
-        page.get_by_role("dialog").wait_for(state="detached")
         page.get_by_role("button", name=next_action, exact=True).wait_for()
 
-    confirm("services/Ledger/book", "Pause", "Resume")
-    visitor.open("services").get_by_text("book paused").wait_for()
-    visitor.open("").get_by_text("Ledger/book is paused").first.wait_for()
-    confirm("services/Ledger/book", "Resume", "Pause")
+    confirm("Pause", "Resume")
+    for address, text in (("services", "book paused"), ("", "Ledger/book is paused")):
+        page.goto(ui + address)
+        page.get_by_text(text).first.wait_for()
+    confirm("Resume", "Pause")
+    page.goto(f"{ui}services")  # The service is about to be removed.

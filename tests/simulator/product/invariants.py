@@ -170,7 +170,10 @@ def named_hosts_are_respected(history: History) -> Verdicts:
 
 @invariant("While a service or a handler is paused, it starts no attempts and no further steps.")
 def paused_services_start_nothing(history: History) -> Verdicts:
-    starts = [(event.at, event.invocation) for event in history.find(Kind.ENTERED, Kind.ATTEMPTED)]
+    # A worker postpones the replay of an earlier attempt until its cancelled steps have stopped.
+    stops = {(step.ended, step.invocation) for step in history.steps if not step.is_complete}
+    starts = sorted({(event.at, event.invocation) for event in history.find(Kind.ENTERED)} - stops)
+    starts += [(event.at, event.invocation) for event in history.find(Kind.ATTEMPTED)]
     starts += [(step.began, step.invocation) for step in history.steps]
     for pause in history.find(Kind.SERVICE_PAUSED):
         end = next(each.at for each in history.find(Kind.RESUMING_SERVICE) if each.at >= pause.at)
