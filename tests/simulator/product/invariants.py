@@ -948,7 +948,8 @@ def callers_make_way(history: History) -> Verdicts:
         is_undisturbed = len(site.story.actions) == 1 and not history.may_be_stopped(site)
         if entry.token not in seen and is_undisturbed and needs_slot(site.call):
             is_deploying = _is_deploying(history, entry.at) or _is_deploying(history, due)
-            yield following.at <= due or is_deploying, (entry, following)
+            is_excused = is_deploying or history.has_service_pause(entry.at, due)
+            yield following.at <= due or is_excused, (entry, following)
         seen.add(entry.token)
 
 
