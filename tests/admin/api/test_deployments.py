@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from tests.admin.api.running_node import RunningNode
+from tests.support.polling import wait_for
 
 _UNKNOWN = "dp_10GKJsDUCgXLbXSpQ8sSCDM"
 
@@ -371,3 +372,17 @@ def test_pause_and_resume(empty: RunningNode) -> None:
     assert post("Flow/handlers/run/resume").status == 409
     empty.admin("DELETE", f"/deployments/{deployment['id']}?force=true")
     assert post("Flow/resume").json() == {"resumed": pauses}
+
+
+@pytest.mark.slow
+def test_caller_is_told_that_its_callee_is_paused(empty: RunningNode) -> None:
+    register(empty)
+    empty.admin("POST", "/perdure/services/Probe/handlers/echo/pause")
+    id = empty.send("/Probe/ask/send", "hello")
+    wait_for(
+        lambda: empty.admin("GET", f"/perdure/invocations/{id}/why").json()["sentence"],
+        lambda sentence: "services resume Probe/echo" in sentence,
+    )
+    assert empty.describe(id)["reason"]["blocker"] == "paused"
+    empty.admin("POST", "/perdure/services/Probe/resume")
+    empty.wait_status(id, "completed")

@@ -124,6 +124,10 @@ def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
 
             assert "Resumed Mail/deliver" in services(node, "resume", "Mail")
             assert (running.result(), queued.result()) == ("A", "B")
+            audit = str(node.admin("GET", "perdure/audit"))
+            assert all(
+                each in audit for each in ("pause_handler", "Mail/deliver", "resume_service")
+            )
             assert sorted(sent.read_text().split()) == ["a-1", "a-2", "b-1", "b-2"]
 
 
