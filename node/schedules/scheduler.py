@@ -97,6 +97,8 @@ class Scheduler:
         self._declare_timer = Timer()
         # The names of the schedules declared in code, or None until the first scan finishes.
         self._from_code: set[str] | None = None
+        # The schedules that are no longer declared, but are retained because they are paused.
+        self._retained: set[str] = set()
         self._clock_lead_s = 0.0
         self.is_stopped = False
         self.failing: dict[str, str] = {}
@@ -118,13 +120,16 @@ class Scheduler:
         """Updates the scheduler after a log record has changed a schedule.
 
         A ``ScheduleDue`` action sets a timer, ``ScheduleChanged`` rechecks whether the schedule is
-        failing, and ``RunCounted`` updates the metrics.
+        failing or obsolete, and ``RunCounted`` updates the metrics.
         """
         if isinstance(action, ScheduleDue):
             if self._window.add(action.key):
                 self._arm()
         elif isinstance(action, ScheduleChanged):
-            self._judge(split_schedule_key(action.key), self._store.schedules.get(action.key))
+            name = split_schedule_key(action.key)
+            self._judge(name, self._store.schedules.get(action.key))
+            if name in self._retained:
+                self._declare_timer.start_soon(self.on_catalogue_change)
         elif isinstance(action, RunCounted):
             self._counters.count(action.status)
 
@@ -303,9 +308,12 @@ class Scheduler:
     # --- Schedules from code ----------------------------------------------------------------------
 
     def _compare_with_code(self, from_code: set[str]) -> None:
-        """Creates, updates and removes schedules to match what the deployments declare."""
+        """Creates, updates and removes schedules to match what the deployments declare.
+
+        A schedule that was paused deliberately isn't removed until it is resumed. Otherwise, it
+        would come back unpaused after a rollback, or when its service moves to another program.
+        """
         self._declare_timer.cancel()
-        self._from_code = from_code
         partition = self._store.opened_meta.partition
         declared = {
             name: definition
@@ -317,16 +325,22 @@ class Scheduler:
             for name, definition in declared.items()
             if self._is_news(name, definition)
         ]
-        changes += [RemoveSchedule(name, True) for name in from_code if name not in declared]
+        undeclared = from_code - declared.keys()
+        self._retained = set(filter(self._is_paused_deliberately, undeclared))
+        removed = sorted(undeclared - self._retained)
+        changes += [RemoveSchedule(name, True) for name in removed]
+        self._from_code = from_code | declared.keys()
         try:
             for command in changes:
                 self._propose(command, _nothing)
         except PerdureError:  # the log is unavailable, or a node runs an older release
-            self._declare_timer.start(
-                _DECLARED_RETRY_S, self._compare_with_code, from_code | declared.keys()
-            )
+            self._declare_timer.start(_DECLARED_RETRY_S, self.on_catalogue_change)
         else:
-            self._from_code = set(declared)
+            self._from_code.difference_update(removed)
+
+    def _is_paused_deliberately(self, name: str) -> bool:
+        row = self._store.schedules.get(schedule_key(name))
+        return row is not None and row.paused_at_ms > 0 and not failure_of(row)
 
     def _is_news(self, name: str, definition: Definition) -> bool:
         """Returns True if a schedule declared in code needs to be created or updated."""

@@ -13,7 +13,7 @@ from tests.simulator.environment.ports import SimClock, SimEntropy
 from tests.simulator.services.registered_service import DEFAULTS, MANIFEST
 
 from perdure.core.errors import BadRequest, Overloaded
-from perdure.engine.commands.commands import PutSchedule, ScheduleCommand
+from perdure.engine.commands.commands import PauseSchedule, PutSchedule, ScheduleCommand
 from perdure.engine.tables.schedules import Definition, RunStatus, Schedule, Times, schedule_key
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.edits import Candidate, register
@@ -21,6 +21,7 @@ from perdure.node.registry.manifest import Discovered, parse_manifest
 from perdure.node.registry.model import Registry
 from perdure.node.schedules.calls import RunCalls
 from perdure.node.schedules.declared import METADATA, check_declarations
+from perdure.node.schedules.description import PAUSED_BY
 from perdure.node.schedules.scheduler import Scheduler
 from perdure.node.schedules.statistics import ScheduleCounters
 
@@ -168,6 +169,43 @@ def test_code_declares_schedules() -> None:
         assert len(led.commands) == count
         led.catalogue = catalogue()
         led.scheduler.on_catalogue_change()
+        assert led.row("Worker/go") is None
+
+    play(main)
+
+
+async def deploy(led: Led, schedule: str | None) -> None:
+    led.catalogue = catalogue(schedule)
+    led.scheduler.on_catalogue_change()
+    await asyncio.sleep(15)
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_paused_schedule_outlives_its_declaration_until_resumed(has_new_leader: bool) -> None:
+    async def main(led: Led) -> None:
+        await deploy(led, "10s")
+        led.propose(PauseSchedule("Worker/go", True, f"{PAUSED_BY}an operator"), lambda: None)
+        paused = led.row("Worker/go")
+        for declared in (None, "10s", None):
+            if has_new_leader:
+                led.scheduler.stop()
+                led.scheduler = led.make()
+                led.scheduler.start()
+            await deploy(led, declared)
+            assert (led.row("Worker/go"), led.runs("Worker/go")) == (paused, [RunStatus.RUNNING])
+        led.propose(PauseSchedule("Worker/go", False, ""), lambda: None)
+        led.refusals = 2
+        await asyncio.sleep(5)
+        assert led.row("Worker/go") is None
+
+    play(main)
+
+
+def test_schedule_paused_by_failures_is_removed_with_its_declaration() -> None:
+    async def main(led: Led) -> None:
+        await deploy(led, "10s")
+        led.propose(PauseSchedule("Worker/go", True, "3 runs have failed"), lambda: None)
+        await deploy(led, None)
         assert led.row("Worker/go") is None
 
     play(main)
