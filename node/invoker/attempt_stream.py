@@ -105,6 +105,7 @@ class AttemptStream:
     # Instances are slower to create and use if they have a dictionary with over 30 keys.
     __slots__ = (
         "__weakref__",
+        "_asked_to_end_at",
         "_has_response",
         "_has_steps",
         "_held_bytes",
@@ -172,6 +173,8 @@ class AttemptStream:
         self._inactivity_ms = _inactivity_timeout_ms(route, row.spec.flow, session.ports.store)
         self._in_flight = 0  # proposals and publications whose outcome is still unknown
         self.last_activity = self._opened = self._loop.time()
+        # Asking the service to suspend restarts the timeouts, but doesn't count as progress.
+        self._asked_to_end_at = self._opened
         self._limiter = session.ports.limiters.of(route)
         self._held_effects: list[Effect] = []
         self._stream: Stream
@@ -425,7 +428,7 @@ class AttemptStream:
         """
         self._is_bidirectional = False
         if self._phase is Phase.OPEN:
-            self.last_activity = self._loop.time()
+            self._asked_to_end_at = self._loop.time()
             self.pump()
         if self._timer is not None and self._phase < Phase.DRAINING:
             # The timer may be set for the inactivity timeout, which no longer applies.
@@ -819,7 +822,7 @@ class AttemptStream:
         if self._phase >= Phase.DRAINING:
             return
         now = self._loop.time()
-        idle_ms = (now - self.last_activity) * 1000
+        idle_ms = (now - max(self.last_activity, self._asked_to_end_at)) * 1000
         effective = self.route.effective
         is_replaying = self.protocol.is_replaying
         if self._has_steps:
@@ -842,7 +845,7 @@ class AttemptStream:
                 remaining_ms = self._inactivity_ms
             elif remaining_ms <= 0:
                 self._half_close()
-                self.last_activity = self._loop.time()
+                self._asked_to_end_at = self._loop.time()
                 remaining_ms = effective.abort_timeout_ms
         else:
             remaining_ms = effective.abort_timeout_ms - idle_ms

@@ -124,3 +124,12 @@ def test_old_protocol_suspends_only_under_contention_and_without_steps(book: Pla
     for name in "def":
         book.run(f"invoke {name} Old/h", [])
     assert asked_to_suspend(book.run(f"wait {CONTENDED_MS}", [])) == ["a/1"]
+
+
+@pytest.mark.parametrize("cause", ["wait 2000", "pause a"])
+def test_asking_a_hung_attempt_to_suspend_is_not_progress(book: Playbook, cause: str) -> None:
+    start(book, "a", RUN)
+    book.run(f"wait {INACTIVITY_MS - 1000}", [])
+    assert asked_to_suspend(book.run(cause, [])) == ["a/1"]
+    (session,) = book.harness.invoker.sessions()
+    assert session.attempt.active_at_ms == FIRST_MS
