@@ -5,9 +5,13 @@ import random
 import sys
 from collections.abc import Awaitable, Callable
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 from tests.simulator.product.cluster import NODE_FAULTS, WORKER_FAULTS, Cluster
+from tests.simulator.product.effects import stories, tree
+from tests.simulator.product.effects.history import History
+from tests.simulator.product.effects.world import Run, World
 
 from perdure import App, Pool, Service, TerminalError, step, streams
 from perdure.engine.commands.apply_version import APPLY_VERSION, SERVICE_PAUSES
@@ -149,6 +153,15 @@ def test_calls_complete_despite_a_fault(kind: str) -> None:
     if kind == "kill worker":
         assert sum(event == "start" for _, event, _ in shop.events) > 6
         assert sum(event == "finish" for _, event, _ in shop.events) == 6
+
+
+def test_a_replaced_run_that_begins_late_is_not_taken_for_the_latest() -> None:
+    world = World(SimpleNamespace(now_ms=lambda: 0))
+    world.has_faults = True
+    rerun = world.add_run("rerun", Run("id", "1", 0, began=1, number=1))
+    thawed = world.add_run("original", Run("id", "1", 0, began=2))
+    history = History(stories.Scenario((stories.Story(tree.Call(1)),)), world)
+    assert (history.successor(thawed), history.successor(rerun)) == (rerun, None)
 
 
 def test_partitions_are_upgraded_with_work_in_flight() -> None:

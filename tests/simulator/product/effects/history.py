@@ -54,7 +54,7 @@ class History:
 
     def successor(self, run: Run) -> Run | None:
         """Returns the next run with the same id."""
-        later = (each for each in self.runs if each.began > run.began)
+        later = self.runs[self.runs.index(run) + 1 :]
         return next((each for each in later if each.invocation == run.invocation), None)
 
     def outcome(self, run: Run) -> str | None:

@@ -70,8 +70,8 @@ class DurableInterpreter(Interpreter):
         self._notes: list[Note] = []
         # Runs can share an id, but each has its own random seed.
         id, start = perdure.invocation().id, self._attempt.start
-        run = Run(id, job.place, job.part, self._world.now())
-        self._run = self._world.runs.setdefault((id, job.part, start.run and start.run.seed), run)
+        run = Run(id, job.place, job.part, self._world.now(), start.run.number if start.run else 0)
+        self._run = self._world.add_run((id, job.part, start.run and start.run.seed), run)
         self._run.attempts.append(self._notes)
 
     async def handle(self) -> Receipt:

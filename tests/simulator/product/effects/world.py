@@ -60,6 +60,7 @@ class Run:
     place: str
     part: int  # how often the invocation had continued as new
     began: float
+    number: int = 0  # the server's count of earlier runs
     attempts: list[list[Note]] = field(default_factory=list, repr=False)
     notes: dict[tuple[str, str], Note] = field(default_factory=dict, repr=False)
 
@@ -109,6 +110,18 @@ class World:
         elapsed = (self._clock.now_ms() - self.origin_ms) / 1000
         self._latest = max(elapsed, self._latest + _INSTANT_S)
         return self._latest
+
+    def add_run(self, key: object, run: Run) -> Run:
+        """Returns the run with this key, and keeps an invocation's runs in the server's order.
+
+        A worker that was frozen can begin a run after its replacement has begun elsewhere.
+        """
+        if key not in self.runs:
+            self.runs[key] = run
+            for other_key, other in [*self.runs.items()] if self.has_faults else ():
+                if other.invocation == run.invocation and other.number > run.number:
+                    self.runs[other_key] = self.runs.pop(other_key)
+        return self.runs[key]
 
     async def serve(self, action: t.Action, place: str, step: t.Step, key: str) -> str:
         """Performs one attempt of a step, and returns its key as the confirmation."""
