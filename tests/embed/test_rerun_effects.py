@@ -228,6 +228,22 @@ def test_rerun_starts_after_its_old_calls_have_cleaned_up(durable, depth, interr
     assert effects == ["hold", "release", "hold"]
 
 
+@pytest.mark.parametrize("depth", [0, 1])
+def test_second_rerun_is_refused_until_the_first_has_cleaned_up(durable, depth):
+    broken.add("hold")
+    run = durable.run(hold, depth)
+    broken.clear()
+    first = admin(durable, "PATCH", f"/invocations/{run.id}/restart-as-new")["new_invocation_id"]
+    durable.advance(seconds=1)
+    admin(durable, "PATCH", f"/invocations/{first}/cancel")
+    durable.advance(seconds=1)
+    with pytest.raises(TerminalError, match="still cleaning up") as refusal:
+        run.rerun()
+    assert (first in str(refusal.value)) == (depth == 0)
+    durable.advance(minutes=11)
+    assert (run.rerun().result, effects) == (None, ["hold", "release", "hold"])
+
+
 class Desk(Object, elsewhere=True):
     @handler
     async def sell(self) -> None:

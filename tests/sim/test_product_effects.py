@@ -207,6 +207,16 @@ def test_a_rerun_does_not_overtake_a_refund_below_calls_that_are_cleaning_up() -
     assert effects[:2] == ["book", "refund"]
 
 
+@pytest.mark.parametrize("mode", ["await", "attach", "send"])
+@pytest.mark.parametrize("interrupt", [False, True])
+def test_a_rerun_does_not_overtake_the_refund_of_a_callees_rerun(mode, interrupt: bool) -> None:
+    child = t.Call(3, (BUG, *SLOW_REFUND.body), mode=mode)
+    call = t.Call(1, (t.Try(2, (child,)), t.Sleep(7, 30 if interrupt else 1)))
+    cancelled = s.Fix(after=3), s.Rerun(3), s.Manage("cancel", 3, after=2)
+    early, late = (s.Rerun(1, interrupt=interrupt, after=after) for after in (1, 7))
+    assert play(call, *cancelled, early, late) == ["book", "refund", "book"]
+
+
 AFTER_THE_ERROR = {
     "end of the block": (),
     "booking": (t.Book(7),),

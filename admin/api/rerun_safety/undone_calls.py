@@ -53,6 +53,7 @@ class LatestRun(msgspec.Struct, frozen=True):
     """The latest run of an invocation, or of its reruns, and the calls that it has made.
 
     `keeps_earlier_work` is true if the run, or its retry, builds on the work of an earlier run.
+    `id` is empty if the invocation is missing, or if the node runs a release before 0.9.0.
     """
 
     kind: Literal["missing", "call", "workflow", "reusable_workflow"] = "missing"
@@ -63,6 +64,7 @@ class LatestRun(msgspec.Struct, frozen=True):
     is_cancelling: bool = False
     keeps_earlier_work: bool = False
     calls: tuple[OutgoingCall, ...] = ()
+    id: str = ""
 
 
 class _Visit(NamedTuple):
@@ -71,8 +73,8 @@ class _Visit(NamedTuple):
     is_direct: bool
     # One of its callers has yet to clean up. An open saga leaves no trace in a journal.
     may_be_undone: bool = False
-    # Its caller has ended, so a rerun that waits for that caller doesn't wait for this call.
-    has_outlived_caller: bool = False
+    # The rerun's wait can't reach this call, because its caller has ended or is another rerun.
+    is_detached: bool = False
 
 
 class _Findings(NamedTuple):
@@ -81,7 +83,7 @@ class _Findings(NamedTuple):
     undone: list[str]
     partly_redone: list[str]
     at_risk: list[str]
-    # Descendants of any kind that are cleaning up, and that the rerun wouldn't wait for.
+    # Descendants and earlier reruns that are cleaning up, and that the rerun wouldn't wait for.
     unawaited: list[str]
 
 
@@ -129,7 +131,7 @@ async def check_undone_calls(
         )
     if unawaited and looks_ahead:
         raise Unprocessable(
-            f"{unawaited[0]}, which one of its calls started, is still cleaning up and could undo "
+            f"the related invocation {unawaited[0]} is still cleaning up and could undo "
             "the rerun's work. Rerun when it has finished, or use --force (force=True in Python)"
         )
     if at_risk and looks_ahead:
@@ -147,21 +149,27 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
     # Until the upgrade is complete, other nodes may lack the route.
     asks_others = store.apply_version >= RERUNS_AWAIT_CLEANUP
     calls = _calls_of(store, target, cut)
+    pending, found = [_Visit(call, is_direct=True) for call in calls], _Findings([], [], [], [])
     row = store.invocations.get(target)
     if isinstance(row, Completed) and row.rerun_as is not None:  # It may have undone them again.
-        kept = {each.callee for each in _calls_of(store, target, 1)}
-        kept -= {each.callee for each in calls}
-        calls += tuple(each for each in _read_local(store, target).calls if each.callee not in kept)
-    interrupts = not isinstance(row, Completed)
-    pending = [_Visit(call, is_direct=True) for call in calls]
-    seen, found = set(pending), _Findings([], [], [], [])
+        latest, discarded = _read_local(store, target), {each.callee for each in calls}
+        kept = {each.callee for each in _calls_of(store, target, 1)} - discarded
+        pending += (
+            _Visit(call, is_direct=True, is_detached=call.callee not in discarded)
+            for call in latest.calls
+            if call.callee not in kept
+        )
+        if latest.is_cancelling:
+            found.unawaited.append(latest.id)
+    interrupts, seen = not isinstance(row, Completed), set(pending)
     while batch := pending[-_CONCURRENT_READS_MAX:]:
         del pending[-_CONCURRENT_READS_MAX:]
         runs = await asyncio.gather(*(_read(context, each.call, asks_others) for each in batch))
-        for (call, is_direct, may_be_undone, has_outlived), run in zip(batch, runs, strict=True):
+        for (call, is_direct, may_be_undone, is_detached), run in zip(batch, runs, strict=True):
             # A nested call that is already cancelled may end without waiting for its own calls.
-            if run.is_cancelling and (has_outlived or (run.calls and not is_direct)):
-                found.unawaited.append(call.callee)
+            # The wait also misses a callee's rerun, because the original call has already ended.
+            if run.is_cancelling and (is_detached or run.is_rerun or (run.calls and not is_direct)):
+                found.unawaited.append(run.id or call.callee)
             if _attaches(call, run, is_direct):
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
                     found.at_risk.append(call.callee)
@@ -224,6 +232,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
         is_cancelling=isinstance(row, Started) and row.progress.cancellation is not None,
         keeps_earlier_work=_keeps_earlier_work(store, id, row),
         calls=_calls_of(store, id, 1),
+        id=format_invocation_id(id),
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return run
