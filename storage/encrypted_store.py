@@ -95,8 +95,8 @@ class SealedStore:
     def delete(self, key: str) -> None:
         self.inner.delete(key)
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
-        return self.inner.list(prefix)
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        return self.inner.list(prefix, after)
 
     def _seal(self, name: str, content: bytes) -> bytes:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -86,8 +86,8 @@ class ObjectStore(Protocol):
         """Deletes an object. Does nothing if it doesn't exist."""
         ...
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
-        """Yields the objects whose keys begin with ``prefix``, sorted by key.
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        """Yields the objects whose keys begin with ``prefix`` and follow ``after``, in order.
 
         Unlike ``get``, a listing may not reflect the most recent writes.
         """
@@ -152,7 +152,7 @@ class DirectoryStore:
                     break
                 folder.rmdir()
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         folder = self._root / prefix.rpartition("/")[0]
         try:
             files = [
@@ -163,7 +163,7 @@ class DirectoryStore:
         except OSError as error:
             raise self._failed(error) from error
         for key, path in sorted(files):
-            if key.startswith(prefix):
+            if key.startswith(prefix) and key > after:
                 try:
                     stat = path.stat()
                 except FileNotFoundError:

@@ -124,10 +124,12 @@ class S3Store:
 
         self._find(delete)
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         token: dict[str, str] = {}
         objects: list[ListedObject] = []
-        # Directory buckets accept only prefixes that end in a slash.
+        # Directory buckets don't support StartAfter, and accept only prefixes that end in a slash.
+        if after and not _is_directory({"Bucket": self._options.bucket}):
+            token = {"StartAfter": self._prefix + after}
         folder = self._prefix + prefix[: prefix.rfind("/") + 1]
         while True:
             page = self._call(partial(self._list_page, folder, token))
@@ -139,6 +141,7 @@ class S3Store:
                 )
                 for item in page.get("Contents", [])
                 if item["Key"].startswith(self._prefix + prefix)
+                and item["Key"] > self._prefix + after
             )
             if not page.get("IsTruncated"):
                 break

@@ -219,8 +219,8 @@ class OwnGeneration:
         self.check_newest()
         self.open().delete(key)
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
-        return self.open().list(prefix)
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        return self.open().list(prefix, after)
 
     def check_newest(self) -> None:
         """Raises ``SnapshotForeign`` if another cluster has taken over the destination."""
@@ -256,8 +256,8 @@ class _Folder:
     def delete(self, key: str) -> None:
         self._store.delete(self._prefix + key)
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
-        for item in self._store.list(self._prefix + prefix):
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        for item in self._store.list(self._prefix + prefix, after and self._prefix + after):
             key = item.key.removeprefix(self._prefix)
             # The first generation shares its prefix with the later ones.
             if not key.startswith((GENERATIONS_PREFIX, FOLDERS_PREFIX)):

@@ -50,7 +50,7 @@ class Tail:
         epoch = document.members[0].snapshot.epoch if document.members else 0
         first = document.log or ChainPosition(chain_name(epoch, 0, 0), 0)
         self._chain = first.chain
-        listed = [at for item in store.list(LOG_PREFIX) if (at := parse_increment_key(item.key))]
+        listed = list_increments_from(store, first)
         self._listed = {each.number for each in listed if each.chain == first.chain}
         end = max(first.number, max(self._listed, default=-1) + 1)
         while document.log is not None and self._exists(end):  # The listing may be stale.
@@ -179,3 +179,14 @@ class Tail:
 
     def _key(self, number: int) -> str:
         return increment_key(ChainPosition(self._chain, number))
+
+
+def list_increments_from(store: ObjectStore, start: ChainPosition | None) -> list[ChainPosition]:
+    """Lists the increments at or after ``start``, oldest first. The listing may be stale.
+
+    In a versioned bucket, a full listing has to step over a marker for every deleted increment.
+    """
+    # A key without its last digit sorts just before that key, even at the start of a chain.
+    listed = store.list(LOG_PREFIX, increment_key(start)[:-1] if start else "")
+    positions = filter(None, (parse_increment_key(item.key) for item in listed))
+    return [each for each in positions if start is None or each >= start]

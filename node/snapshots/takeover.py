@@ -25,7 +25,7 @@ from perdure.node.snapshots.generations import (
     start_generation,
 )
 from perdure.node.snapshots.increment_format import decode_increment, increment_key
-from perdure.node.snapshots.increment_pruning import list_increments
+from perdure.node.snapshots.log_tail import list_increments_from
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
 from perdure.storage.object_store import ObjectStore
@@ -152,7 +152,7 @@ def _find_log_end(
 ) -> ChainPosition | None:
     """Returns a generation's ``Head.log_end``. ``start`` is the position of its newest set."""
     store = open_folder(destination, generation.folder)
-    end = max(filter(None, (start, *list_increments(store))), default=None)
+    end = max(list_increments_from(store, start), default=start)
     # The listing may be stale, so count up from its end.
     while end is not None:
         with suppress(SnapshotDamaged):  # An encrypted store detects damage in ``get``.

@@ -135,6 +135,16 @@ def test_list_by_prefix_is_ascending(maker: Maker) -> None:
 
 
 @pytest.mark.slow
+def test_list_starts_after_a_key(maker: Maker) -> None:
+    store = maker()
+    keys = ["log/a/10", "log/a/11", "log/a/20", "log/c/00"]
+    for key in (*keys, "sets/a"):
+        store.put(key, b"x")
+    for after in ("log/a/1", "log/a/10", "log/a/2", "log/a/3", "log/b/5", "log/c/00"):
+        listed = [item.key for item in store.list("log/", after)]
+        assert listed == [key for key in keys if key > after], after
+
+
 def test_list_has_modification_times(maker: Maker) -> None:
     store = maker()
     store.put("a", b"1")

@@ -380,8 +380,8 @@ def test_pruning_keeps_the_packs_of_a_set_that_a_listing_misses(destination: Des
     destination.take(random_rows(100, seed=2), 2)
 
     class StaleStore(SimObjectStore):
-        def list(self, prefix: str) -> Iterator:
-            return (item for item in super().list(prefix) if "manifest" not in item.key)
+        def list(self, prefix: str, after: str = "") -> Iterator:
+            return (item for item in super().list(prefix, after) if "manifest" not in item.key)
 
     assert find_unused_packs(StaleStore(destination.bucket, random.Random(1)), 0, FINGERPRINT) == []
 

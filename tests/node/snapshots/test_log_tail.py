@@ -20,8 +20,8 @@ class LaggingStore(DirectoryStore):
         super().__init__(folder)
         self.unlisted, self.unreachable, self.reads = set(), set(), set()
 
-    def list(self, prefix):
-        return (item for item in super().list(prefix) if item.key not in self.unlisted)
+    def list(self, prefix, after=""):
+        return (item for item in super().list(prefix, after) if item.key not in self.unlisted)
 
     def get(self, key):
         if key in self.unreachable:

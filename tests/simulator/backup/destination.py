@@ -92,9 +92,9 @@ class SlowStore(SimObjectStore):
         self._wait(key)
         super().delete(key)
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         self._wait(prefix)
-        return super().list(prefix)
+        return super().list(prefix, after)
 
     def _wait(self, key: str) -> None:
         self.requested.append(key)

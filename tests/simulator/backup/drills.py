@@ -168,8 +168,8 @@ def read_tables(folder: Path) -> tuple[tuple[int, ...], Tables]:
 
 
 class _StaleListings(SimObjectStore):
-    def list(self, prefix: str) -> Iterator[ListedObject]:
-        listed = super().list(prefix)
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        listed = super().list(prefix, after)
         return (each for each in listed if LOG_PREFIX not in each.key or self._strikes(0.5))
 
 

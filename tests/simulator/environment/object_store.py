@@ -131,13 +131,13 @@ class SimObjectStore:
         if self._strikes(self.faults.lost_response):
             raise ObjectStoreUnavailable("simulated: the answer was lost")
 
-    def list(self, prefix: str) -> Iterator[ListedObject]:
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         self._begin(self.faults.lost_request)
         seen = self.bucket.objects
         if self.bucket.history and self._strikes(self.faults.stale_listing):
             seen = self._dice.choice(list(self.bucket.history))
         for key, (content, modified_ms) in sorted(seen.items()):
-            if key.startswith(prefix):
+            if key.startswith(prefix) and key > after:
                 yield ListedObject(key, len(content), modified_ms)
 
     def _begin(self, lost: float) -> None:
