@@ -21,6 +21,7 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 from perdure.core.timer import Timer
+from perdure.engine.commands.apply_version import ERASURE
 from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, propose_and_wait
@@ -63,6 +64,12 @@ async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
     count = gateway.partition_count
     keys = (first_partition_key(partition, count) for partition in range(count))
     await asyncio.gather(*(propose_and_wait(gateway, ScheduleScrub(delay_ms), k) for k in keys))
+
+
+async def touch_partitions(gateway: Gateway) -> None:
+    """Appends a record without any effect to every partition. Raises like ``schedule_scrub``."""
+    gateway.check_version(ERASURE, "replacing the snapshot of an idle partition")
+    await schedule_scrub(gateway, None)
 
 
 class Scrubber:

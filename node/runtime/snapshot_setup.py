@@ -34,6 +34,7 @@ from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.modes import as_cluster
+from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.generations import OwnGeneration, open_folder
 from perdure.node.snapshots.policy import SnapshotPolicy
@@ -296,6 +297,7 @@ class NodeSnapshots:
             generation=self._watch_recoveries(cluster) if cluster is not None else None,
             writer=self._writer,
             processors=processors,
+            touch_partitions=lambda: touch_partitions(runtime.gateway),
             read_registers=lambda: registers.scan(""),
             clock=self._context.clock,
             entropy=self._context.entropy,

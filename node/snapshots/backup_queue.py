@@ -34,6 +34,7 @@ class Chain(msgspec.Struct):
     # Increments can be restored only once a set precedes them.
     has_set: bool = False
     next_number: int = 0
+    stored_count: int = 0
 
     @property
     def next_position(self) -> ChainPosition:
@@ -136,11 +137,19 @@ class BackupQueue:
         self._advance(cut.moment)
         self._advance(cut.chain.stored)
 
+    def on_set_lost(self, now: float) -> None:
+        """Counts nothing as restorable until another set is saved."""
+        since = self.restorable.ended_at
+        self.restorable = Moment(0, {}, now if since is None else since)
+        if self.chain is not None:
+            self.chain.has_set = False
+
     def on_stored(self, queued: Queued) -> None:
         """Records the upload of the oldest increment, whose chain may have been abandoned since."""
         if queued.chain is self.chain:
             self._closed_bytes -= self.closed.popleft().size
         queued.chain.stored = queued.moment
+        queued.chain.stored_count += 1
         if queued.chain.has_set:
             self._advance(queued.moment)
 

@@ -130,6 +130,9 @@ class ContinuousBackup:
     def on_set_saved(self, cut: Cut) -> None:
         self._queue.on_set_saved(cut)
 
+    def on_set_lost(self) -> None:
+        self._queue.on_set_lost(self._clock.monotonic())
+
     # --- Increments -----------------------------------------------------------------------------
 
     def add(

@@ -155,6 +155,8 @@ class OwnGeneration:
         self._owner = owner
         # None until the generation has been looked up.
         self.known: Generation | None = None
+        # Every generation that has been read, by number, in case the store loses its document.
+        self._seen: dict[int, Generation] = {}
 
     def find(self) -> Generation:
         """Returns the cluster's generation, or generation 1 if the destination is empty.
@@ -167,6 +169,7 @@ class OwnGeneration:
         generations, owner = read_generations(self.destination), self._owner
         if not generations:
             return Generation(fingerprint=owner.fingerprint, number=1)
+        self._seen = {each.number: each for each in generations}
         self.known = find_own(generations, owner)
         if self.known is None:
             raise SnapshotForeign(
@@ -186,7 +189,9 @@ class OwnGeneration:
             SnapshotForeign: Another cluster has taken over the destination.
         """
         owner = self._owner
-        newest = OwnGeneration(self.destination, owner).find()
+        current = OwnGeneration(self.destination, owner)
+        newest = current.find()
+        self._seen = self._seen | current._seen
         if newest.unsafe_closes >= unsafe_closes:
             return newest
         proposed = Generation(
@@ -200,6 +205,24 @@ class OwnGeneration:
             unsafe_closes=unsafe_closes,
         )
         return _propose(self.destination, proposed)
+
+    def rewrite_lineage(self) -> None:
+        """Writes any missing documents of this generation and its predecessors again.
+
+        Raises:
+            SnapshotForeign: Another cluster has begun to use the destination.
+        """
+        own = self.find()
+        lineage = [*(each for n, each in sorted(self._seen.items()) if n < own.number), own]
+        if any(each not in lineage for each in read_generations(self.destination)):
+            self.check_newest()
+            raise SnapshotForeign(
+                "the destination was emptied, and another node has claimed it since: restart this "
+                "node if both belong to one cluster, or give it a new snapshots.destination"
+            )
+        for generation in lineage:
+            if generation.number > 1:
+                _propose(self.destination, generation)
 
     def open(self) -> ObjectStore:
         """Returns a store that is rooted at this generation's folder.

@@ -129,6 +129,11 @@ class SnapshotRepository:
         """
         await self._retry(partial(claim_prefix, self._ports.store, self.owner))
 
+    async def rewrite_generations(self) -> None:
+        """Puts back any lost documents that lead a restore to this cluster's generation."""
+        if isinstance(store := self._ports.store, OwnGeneration):
+            await self._retry(store.rewrite_lineage)
+
     async def call(self, job: Callable[[ObjectStore], T]) -> T:
         """Calls ``job`` with the object store on a worker thread, and returns the result.
 
@@ -393,10 +398,10 @@ class SnapshotRepository:
         ports, partition = self._ports, base.partition
         if base.key_id != ports.key_id or not base.packs:
             return []  # After a key rotation, new snapshots must not depend on the old key.
-        # A pack that someone has deleted is uploaded again, or all later snapshots would lack it.
+        # A missing or truncated pack is uploaded again, or all later snapshots would lack it.
         prefix = packs_prefix(partition)
-        keys = await self._retry(lambda: {item.key for item in ports.store.list(prefix)})
-        present = [pack for pack in base.packs if pack_key(partition, pack.name) in keys]
+        sizes = await self._retry(lambda: {i.key: i.size for i in ports.store.list(prefix)})
+        present = [p for p in base.packs if sizes.get(prefix + p.name, -1) >= p.stored.stored_size]
         return reusable_packs(present, ports.sizes.pack_bytes)
 
     async def _put_chunk(

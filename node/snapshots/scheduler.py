@@ -15,7 +15,8 @@ The destination is in one of four states:
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -29,6 +30,7 @@ from perdure.core.errors import (
     ObjectStoreRefused,
     ObjectStoreUnavailable,
     PerdureError,
+    SnapshotDamaged,
     SnapshotForeign,
     SnapshotsUnavailable,
 )
@@ -49,6 +51,7 @@ from perdure.node.snapshots.key_rotation import reencrypt_documents
 from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
+from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
 from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
 from perdure.node.snapshots.status import SnapshotStatistics
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
@@ -69,6 +72,8 @@ SNAPSHOT_ALONE_FACTOR = 2
 SNAPSHOT_SETS_READ_MS = 60_000
 # How long a requested set waits for one that another node is taking.
 SNAPSHOT_BUSY_WAIT_MS = 15_000
+# How long a repair waits for a record in each partition, which may have no leader.
+SNAPSHOT_TOUCH_MS = 5_000
 # Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
@@ -108,6 +113,8 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     processors: Callable[[], Sequence[Processor]]
     # Returns all metadata registers.
     read_registers: ReadRegisters
+    # Appends a record to every partition, so that idle ones get a new snapshot too.
+    touch_partitions: Callable[[], Awaitable[None]]
     clock: Clock
     entropy: Entropy
     # Both are None on a single node.
@@ -142,6 +149,8 @@ class SnapshotScheduler:
         self._attempted_ms = 0  # the timestamp of the last set that this process began
         self._last_saved: str | None = None  # the name of the last set that this process saved
         self._is_collection_due = self._is_pruning_due = False
+        self._checked_at = self._started_at  # when the newest set's objects were last checked
+        self._damage: str | None = None  # what the backup lacks, until a set passes its check
         self._is_sound: bool | None = None
         self._fault: str | None = None
         self._failures = 0
@@ -313,7 +322,8 @@ class SnapshotScheduler:
 
         Either snapshots are failing, or the object store is too unreliable to allow log trimming.
         """
-        return self._fault or (self._last_failure if self._tested_at is None else None)
+        failure = self._last_failure if self._tested_at is None else None
+        return self._fault or failure or self._damage
 
     async def aclose(self) -> None:
         """Cancels any on-demand snapshots. Their unpublished uploads are deleted later."""
@@ -328,6 +338,9 @@ class SnapshotScheduler:
             await self._load_latest()
             if self.pins.is_outdated(self._recent):
                 await self.pins.update(self._recent)
+            await self._check_newest_if_due()
+            if self._damage is not None:
+                await self._take("repair")
             coordinator = self._ports.coordinator
             if coordinator is None:
                 if self._needs_chain:
@@ -535,9 +548,72 @@ class SnapshotScheduler:
         stored = await self._repository.call(list_increments)
         return not has_erased_data([*pending, *stored], self._recent, lsns)
 
+    # --- Checking and repairing -----------------------------------------------------------------
+
+    async def _check_newest_if_due(self) -> None:
+        """Checks the newest set once per interval, because an idle node takes no new ones."""
+        coordinator, interval_ms = self._ports.coordinator, self._policy.interval_ms
+        if interval_ms is None or self._age_ms(self._checked_at) < interval_ms:
+            return
+        self._checked_at = self._ports.clock.monotonic()
+        if coordinator is not None:
+            if not coordinator.is_responsible:
+                return
+            await self._read_sets()
+        if (newest := self._newest) is not None:
+            try:
+                await self._repository.call(partial(check_reachable, document=newest))
+                await self._check_members(newest)
+            except SnapshotDamaged as error:
+                self._note_damage(error)
+
+    async def _check_members(self, document: SnapshotSet) -> None:
+        check = partial(check_member, fingerprint=document.fingerprint)
+        calls = (self._repository.call(partial(check, member=each)) for each in document.members)
+        for outcome in await asyncio.gather(*calls, return_exceptions=True):
+            if outcome is not None:
+                raise outcome
+
+    async def _check_saved(self, document: SnapshotSet, cut: Cut | None) -> None:
+        if cut is not None:
+            check = partial(check_increments, start=cut.position, end=cut.chain.stored_count)
+            await self._repository.call(check)
+        await self._repository.call(partial(check_reachable, document=document))
+        self._checked_at, self._damage = self._ports.clock.monotonic(), None
+
+    def _note_damage(self, error: SnapshotDamaged) -> None:
+        if self._damage is None:
+            self._failures += 1
+            log.error("snapshots.objects.lost", destination=self.destination, reason=error.message)
+        self._damage = f"the backup can't be restored until it is uploaded again: {error.message}"
+        if self._ports.backup is not None:
+            self._ports.backup.on_set_lost()
+
+    async def _prepare_repair(self) -> None:
+        """Puts back the destination's documents, and makes the next set replace every snapshot.
+
+        A snapshot can only be replaced at a higher LSN. Intact packs are still reused.
+        """
+        await self._repository.rewrite_generations()
+        await self._check_destination()
+        # A stopping or read-only node accepts no records. The set's check fails if that matters.
+        with suppress(PerdureError, TimeoutError):
+            async with asyncio.timeout(SNAPSHOT_TOUCH_MS / 1000):
+                await self._ports.touch_partitions()
+
     # --- Taking ---------------------------------------------------------------------------------
 
     async def _take(self, reason: str) -> SnapshotSet:
+        """Takes a set that can be restored, replacing any objects that the store has lost."""
+        if self._damage is None:
+            try:
+                return await self._take_once(reason)
+            except SnapshotDamaged as error:
+                self._note_damage(error)
+        await self._prepare_repair()
+        return await self._take_once(reason)
+
+    async def _take_once(self, reason: str) -> SnapshotSet:
         ports, owner = self._ports, self._repository.owner
         began = ports.clock.monotonic()
         # Sets are ordered by this timestamp, so it must increase even if the clock was set back.
@@ -564,7 +640,9 @@ class SnapshotScheduler:
             log=cut.position if cut is not None else None,
             series_ms=series_ms,
         )
+        await self._check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)
+        await self._check_saved(document, cut)
         if ports.backup is not None and cut is not None:
             ports.backup.on_set_saved(cut)
         await self._delete_unpinned(find_replaced(self.sets))
@@ -655,6 +733,8 @@ class SnapshotScheduler:
         Returns the snapshot IDs of the remaining recent sets. These snapshots must stay published.
         Older pinned sets are left out, because the log can't be trimmed past a published snapshot.
         """
+        if self._damage is not None:  # An older set may be the only intact one.
+            return pinned_by(self._recent)
         kept = max(1, self._repository.retain - 1)
         if series_ms is not None and self.sets[0].series_ms == series_ms:
             kept += 1  # The new set replaces the newest one instead of the oldest.

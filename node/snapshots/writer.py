@@ -90,6 +90,8 @@ class SnapshotWriter:
                     self._check_ours(processor, latest)
                 self.latest[partition] = latest
                 self.ports.on_archived(partition, latest.archived_lsn)
+            else:  # The store may have lost it.
+                self.latest.pop(partition, None)
             self._loaded_epochs[partition] = term
         return fresh
 

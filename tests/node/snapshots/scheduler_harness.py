@@ -15,7 +15,7 @@ from tests.simulator.node.simulated_node import HEALED, PARTITIONS, NodeLife, Si
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Invoke
-from perdure.node.runtime.scrubber import schedule_scrub
+from perdure.node.runtime.scrubber import schedule_scrub, touch_partitions
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
@@ -107,6 +107,7 @@ class SchedulerHarness:
         ports = SnapshotSchedulerPorts(
             writer=self.writer,
             processors=lambda: [led.processor for led in self.life.host.partitions],
+            touch_partitions=lambda: touch_partitions(self.life.host.gateway),
             read_registers=self._read_registers,
             clock=self.life.clock,
             entropy=entropy,

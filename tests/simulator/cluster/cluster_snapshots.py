@@ -46,6 +46,7 @@ from perdure.engine.tables.invocations import Result
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.timers import inbound_counter
 from perdure.node.runtime.cluster_runtime import ClusterPorts
+from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import restored_registers
@@ -198,6 +199,7 @@ class ClusterWithSnapshots(SimulatedCluster):
             processors=lambda: [
                 led.processor for led in life.host.partitions if led.leader.is_leading
             ],
+            touch_partitions=lambda: touch_partitions(life.host.gateway),
             read_registers=no_registers,
             clock=life.clock,
             entropy=SimEntropy(luck),

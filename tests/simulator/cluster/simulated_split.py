@@ -33,6 +33,7 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.node.config.model import ClusterConfig, Config
 from perdure.node.config.values import Address
 from perdure.node.runtime.cluster_runtime import ClusterPorts
+from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
@@ -272,6 +273,7 @@ class SplittingCluster(SimulatedCluster):
             processors=lambda: [
                 led.processor for led in life.host.partitions if led.leader.is_leading
             ],
+            touch_partitions=lambda: touch_partitions(life.host.gateway),
             read_registers=no_registers,
             clock=life.clock,
             entropy=SimEntropy(self.luck),

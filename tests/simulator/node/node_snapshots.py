@@ -16,6 +16,7 @@ from tests.simulator.node.simulated_node import PARTITIONS, Faults, NodeLife, Si
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import DISK_FREE_BYTES_MIN
+from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
@@ -88,6 +89,7 @@ class SnapshotNodeLife(NodeLife):
         ports = SnapshotSchedulerPorts(
             writer=writer,
             processors=lambda: [led.processor for led in self.host.partitions],
+            touch_partitions=lambda: touch_partitions(self.host.gateway),
             read_registers=no_registers,
             clock=self.clock,
             entropy=entropy,

@@ -1,0 +1,131 @@
+"""A node notices when the store loses objects, and uploads them again."""
+
+import asyncio
+
+import pytest
+from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
+from tests.simulator.environment.object_store import BucketFaults
+
+from perdure.core.errors import SnapshotDamaged, SnapshotForeign
+from perdure.core.task_set import cancel_and_wait
+from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
+from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.restore import find_set, verify_set
+from perdure.node.snapshots.set_check import check_increments
+from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix
+from perdure.storage.object_store import DirectoryStore
+
+
+def lose(node: SchedulerHarness, part: str) -> None:
+    for key in [key for key in node.bucket.objects if part in key]:
+        del node.bucket.objects[key]
+
+
+def assert_repaired(node: SchedulerHarness) -> None:
+    assert find_set(node.store, None) == node.scheduler.sets[0]
+    verify_set(node.store, node.scheduler.sets[0], lambda _: None)
+    assert (node.scheduler.statistics().failures, node.scheduler.problem) == (1, None)
+
+
+async def start(node: SchedulerHarness) -> None:
+    node.has_backup = True
+    await node.open(SnapshotPolicy(interval_ms=10_000, records=None))
+    await asyncio.sleep(1)
+    await node.take_changed(2)
+
+
+@pytest.mark.parametrize("part", ["", "cluster.json", "manifest.json", "p/1/packs/", "p/0/"])
+def test_requested_set_replaces_lost_objects_of_idle_partitions(part: str) -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        lose(node, part)
+        await node.scheduler.create()
+        assert_repaired(node)
+
+    play(body)
+
+
+def test_truncated_packs_are_replaced() -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        for key in node.pack_keys():
+            node.store.put(key, b"")
+        await node.scheduler.create()
+        assert_repaired(node)
+
+    play(body)
+
+
+@pytest.mark.parametrize("part", ["", "sets/", "packs/"])
+def test_idle_node_repairs_its_backup_within_an_interval(part: str) -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        task = asyncio.ensure_future(node.scheduler.run())
+        await asyncio.sleep(2)
+        lose(node, part)
+        await asyncio.sleep(11)
+        assert_repaired(node)
+        await cancel_and_wait(task)
+
+    play(body)
+
+
+def test_failed_repair_is_reported_and_saves_no_set() -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        before = find_set(node.store, None)
+        node.bucket.on_change = lambda _: lose(node, "packs/")
+        with pytest.raises(SnapshotDamaged):
+            await node.take_changed()
+        assert "is missing" in node.scheduler.problem
+        assert not node.backup.is_restorable(0, 1)
+        assert find_set(node.store, None) == before
+
+    play(body)
+
+
+def test_stale_listings_are_not_mistaken_for_a_loss() -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        node.store.faults = BucketFaults(stale_listing=1)
+        await node.take_changed(5)
+        assert node.scheduler.statistics().failures == 0
+
+    play(body)
+
+
+def test_lost_increment_is_found() -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        await node.backup.finish(10)
+        first = node.scheduler.sets[0].log
+        check_increments(node.store, first, first.number + 1)
+        lose(node, first.chain)
+        with pytest.raises(SnapshotDamaged, match="is missing"):
+            check_increments(node.store, first, first.number + 1)
+
+    play(body)
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_generations_are_rewritten_unless_a_stranger_came_first(tmp_path, is_claimed) -> None:
+    store = DirectoryStore(tmp_path)
+    first, *later, stranger = (
+        SnapshotOwner(fingerprint=digit * 32, cluster="c", partition_count=1, software="test")
+        for digit in "1234"
+    )
+    claim_prefix(store, first)
+    for owner in later:
+        start_generation(store, owner, read_generations(store)[0], None, 1)
+    own, before = OwnGeneration(store, later[-1]), read_generations(store)
+    own.find()
+    for item in list(store.list("")):
+        store.delete(item.key)
+    if is_claimed:
+        claim_prefix(store, stranger)
+        with pytest.raises(SnapshotForeign):
+            own.rewrite_lineage()
+        assert len(read_generations(store)) == 1
+    else:
+        own.rewrite_lineage()
+        assert read_generations(store) == before
