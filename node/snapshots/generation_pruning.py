@@ -13,6 +13,8 @@ from itertools import pairwise
 
 from perdure.core.failpoint import failpoint
 from perdure.core.structured_logging import logger
+from perdure.node.snapshots.erasure_history import Exposure, find_exposure
+from perdure.node.snapshots.erasure_records import read_history
 from perdure.node.snapshots.generations import (
     FOLDERS_PREFIX,
     Generation,
@@ -27,7 +29,7 @@ from perdure.node.snapshots.increment_pruning import (
     list_increments,
 )
 from perdure.node.snapshots.pins import read_pinned_keys, read_pins
-from perdure.node.snapshots.snapshot_files import has_objects_before, list_sets
+from perdure.node.snapshots.snapshot_files import list_sets
 from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin
 from perdure.storage.object_store import ObjectStore
 
@@ -67,13 +69,16 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     result. Use ``read_erased_pins`` to find them.
     """
     own.check_newest()
-    current, destination = own.find(), own.destination
+    destination = own.destination
     older: list[Generation] = []
-    for generation in _up_to(own)[1:]:
-        if _is_clean(destination, generation, current, lsns):
-            _delete_stray_increments(destination, generation)
-        else:
+    for generation, exposure in _read_exposure(own, lsns):
+        if exposure is Exposure.EXPOSED:
             older.append(generation)
+        elif exposure is Exposure.SCRUBBED:
+            _delete_stray_increments(destination, generation)
+        elif exposure is Exposure.UNKNOWN:
+            reason = f"an erasure can't be traced to generation {generation.number}"
+            log.warning("snapshots.generation.retained", reason=reason)
     # An abandoned split leaves a folder that never became a generation.
     listed = (_FOLDER.match(item.key) for item in destination.list(FOLDERS_PREFIX))
     unused = {match[0] for match in listed if match}
@@ -91,12 +96,13 @@ def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
 
     ``lsns`` maps each partition to the LSN before which data was erased.
     """
-    current, destination = own.find(), own.destination
     return [
         pin
-        for generation in _up_to(own)[1:]
-        for pin in read_pins(open_folder(destination, generation.folder), generation.fingerprint)
-        if not _is_clean(destination, generation, current, lsns)
+        for generation, exposure in _read_exposure(own, lsns)
+        if exposure is Exposure.EXPOSED
+        for pin in read_pins(
+            open_folder(own.destination, generation.folder), generation.fingerprint
+        )
     ]
 
 
@@ -150,29 +156,12 @@ def _has_set(own: OwnGeneration) -> bool:
     return next(list_sets(own, own.find().fingerprint), None) is not None
 
 
-def _is_clean(
-    destination: ObjectStore, generation: Generation, current: Generation, lsns: Mapping[int, int]
-) -> bool:
-    """Returns True if an older generation's sets are known to contain none of the erased data.
-
-    Restored tables still record their last erasure, even one that finished long before the restore.
-    This check avoids deleting an older generation for such an erasure.
-
-    The check compares LSNs, so it needs a shared history. ``current`` must have been restored from
-    ``generation``, and the erasure must be no later than the restored snapshot set. A partition
-    created by a split inherits its parent's LSNs, so the parent's objects are checked instead.
-    """
-    if generation.fingerprint != current.source:
-        return False
-    store, restored = open_folder(destination, generation.folder), current.source_lsns
-    sets = list(list_sets(store, generation.fingerprint))
-    factor = len(restored) // len(sets[0].members) if sets else 0
-    if not factor:  # partly deleted, or split after the restored set was taken
-        return False
-    return all(
-        partition < len(restored)
-        and lsn <= restored[partition]
-        and not has_objects_before(store, partition // factor, lsn)
-        and all(each.members[partition // factor].snapshot.lsn >= lsn for each in sets)
-        for partition, lsn in lsns.items()
-    )
+def _read_exposure(
+    own: OwnGeneration, lsns: Mapping[int, int]
+) -> list[tuple[Generation, Exposure]]:
+    """Returns each older generation with its exposure to an erasure."""
+    generations = _up_to(own)
+    if len(generations) < 2:
+        return []
+    exposure = find_exposure([read_history(own.destination, each) for each in generations], lsns)
+    return [(each, exposure[each.number]) for each in generations[1:]]

@@ -52,6 +52,8 @@ class Generation(Document, frozen=True, kw_only=True):
     # The fingerprint of the set that the cluster was restored from, and its LSN per partition.
     source: str = ""
     source_lsns: tuple[int, ...] = ()
+    # The generation that held that set, if several have its fingerprint. Otherwise 0.
+    source_number: int = 0
     # How often the cluster's logs had been closed unsafely (see ``recovered_generation.py``).
     unsafe_closes: int = 0
 
@@ -121,6 +123,7 @@ def start_generation(
         created_ms=now_ms,
         source=source.fingerprint if source is not None else "",
         source_lsns=tuple(each.snapshot.lsn for each in source.members) if source else (),
+        source_number=_find_source_number(destination, source) if source else 0,
     )
     return _propose(destination, proposed)
 
@@ -285,6 +288,12 @@ class _Folder:
             # The first generation shares its prefix with the later ones.
             if not key.startswith((GENERATIONS_PREFIX, FOLDERS_PREFIX)):
                 yield msgspec.structs.replace(item, key=key)
+
+
+def _find_source_number(destination: ObjectStore, source: SnapshotSet) -> int:
+    related = [g for g in read_generations(destination) if g.fingerprint == source.fingerprint]
+    sets = list_all_sets(destination, related) if len(related) > 1 else ()
+    return next((generation.number for generation, each in sets if each.name == source.name), 0)
 
 
 def _key_of(number: int) -> str:

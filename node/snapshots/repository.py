@@ -30,6 +30,7 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS, PACKED_ROWS
 from perdure.engine.tables.scrubs import SCRUB_KEY, Scrub
 from perdure.engine.tables.table_rows import TableId
+from perdure.node.snapshots.erasure_records import record_erasure
 from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
 from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.pack_pruning import find_unused_packs
@@ -270,6 +271,20 @@ class SnapshotRepository:
         if not isinstance(store, OwnGeneration):
             return True
         return await self._retry(partial(prune_erased, store, lsns))
+
+    async def is_inherited(self, lsns: Mapping[int, int]) -> bool:
+        """Returns whether an erasure predates this generation, which then never held its data."""
+        store = self._ports.store
+        if not isinstance(store, OwnGeneration):
+            return False
+        restored = dict(enumerate((await self._retry(store.find)).source_lsns))
+        return all(lsn <= restored.get(partition, 0) for partition, lsn in lsns.items())
+
+    async def record_erasure(self, lsns: Mapping[int, int]) -> None:
+        """Records that an erasure is complete, so that restored clusters don't repeat it."""
+        store = self._ports.store
+        if isinstance(store, OwnGeneration):
+            await self._retry(partial(record_erasure, store, self.owner.partition_count, lsns))
 
     async def delete_expired_generations(self) -> None:
         """Deletes the snapshots of earlier clusters once their retention period has passed.

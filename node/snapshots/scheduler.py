@@ -239,12 +239,8 @@ class SnapshotScheduler:
         """
         pinned = await self.pins.holding_erased(lsns)
         if self._blocked != (lsns, pinned):  # a pin may stay for months: don't repeat the work
-            await self.pins.release_erased(lsns)
-            await self._delete_unpinned(self.sets[len(self._recent) :])
-            is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
-            if not (is_gone or (pinned and await self.pins.are_published_clean(lsns))):
-                return False
-            if not await self._delete_erased_increments(lsns):
+            is_inherited = await self._repository.is_inherited(lsns)
+            if not (is_inherited or await self._scrub_own_generation(lsns, bool(pinned))):
                 return False
             # Older generations go last, once a set without the erased data can take their place.
             if not await self._repository.delete_erased_generations(lsns):
@@ -257,7 +253,17 @@ class SnapshotScheduler:
                 "pinned sets still contain the erased data: run `perdure snapshots unpin` for "
                 f"{', '.join(pinned)}"
             )
+        await self._repository.record_erasure(lsns)
         return True
+
+    async def _scrub_own_generation(self, lsns: Mapping[int, int], is_pinned: bool) -> bool:
+        """Returns True once this generation has no erased data outside of manual pins."""
+        await self.pins.release_erased(lsns)
+        await self._delete_unpinned(self.sets[len(self._recent) :])
+        is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
+        if not (is_gone or (is_pinned and await self.pins.are_published_clean(lsns))):
+            return False
+        return await self._delete_erased_increments(lsns)
 
     @property
     def _recent(self) -> list[SnapshotSet]:

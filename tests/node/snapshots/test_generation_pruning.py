@@ -7,12 +7,14 @@ from msgspec.structs import replace
 from tests.support.snapshot_generations import FIRST, SECOND, THIRD, restored, save_set
 
 from perdure.core.errors import SnapshotForeign
+from perdure.node.snapshots.erasure_records import record_erasure
 from perdure.node.snapshots.generation_pruning import (
     GENERATION_RETENTION_MS,
     prune_erased,
     prune_expired,
 )
 from perdure.node.snapshots.generations import (
+    OwnGeneration,
     folder_of,
     list_all_sets,
     open_folder,
@@ -20,7 +22,7 @@ from perdure.node.snapshots.generations import (
 )
 from perdure.node.snapshots.increment_format import chain_name, increment_key
 from perdure.node.snapshots.snapshot_files import put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition
+from perdure.node.snapshots.snapshot_format import ChainPosition, pack_key, pack_name
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 
@@ -105,6 +107,52 @@ def test_erasure_deletes_only_the_stray_increments_of_a_clean_generation(
     assert prune_erased(second, {0: 5})
     assert 10 in times(destination)
     assert (destination.get(key) is not None) == is_spared
+
+
+def test_rollback_does_not_repeat_a_finished_erasure(destination: ObjectStore) -> None:
+    source = save_set(destination, FIRST, 10)
+    save_set(restored(destination, SECOND, source), SECOND, 20)
+    third = restored(destination, THIRD, source)
+    save_set(third, THIRD, 30)
+    assert prune_erased(third, {0: 5})
+    assert times(destination) == [30, 20, 10]
+
+
+@pytest.mark.parametrize(("is_damaged", "expected"), [(False, [20, 10]), (True, [20])])
+def test_recorded_erasure_is_not_repeated_for_a_late_upload(
+    destination: ObjectStore, is_damaged: bool, expected: list[int]
+) -> None:
+    source = save_set(destination, FIRST, 10)
+    for partition in range(2):  # as the nodes of a cluster do
+        record_erasure(OwnGeneration(destination, FIRST), 2, {partition: 5})
+    if is_damaged:
+        destination.put("erasures/000001.json", b"?")
+    destination.put(pack_key(0, pack_name(3, "late", 0)), b"")
+    second = restored(destination, SECOND, source)
+    save_set(second, SECOND, 20)
+    assert prune_erased(second, {0: 5})
+    assert times(destination) == expected
+
+
+def test_restoring_an_earlier_set_does_not_escape_an_erasure(destination: ObjectStore) -> None:
+    source = save_set(destination, FIRST, 10)
+    record_erasure(OwnGeneration(destination, FIRST), 2, {0: 5})
+    copy = save_set(open_folder(destination, "copy/"), FIRST, 3)
+    save_set(restored(destination, SECOND, copy), SECOND, 20)
+    third = restored(destination, THIRD, source)
+    save_set(third, THIRD, 30)
+    assert prune_erased(third, {0: 5})
+    assert times(destination) == [30, 10]
+
+
+def test_erasure_tells_apart_generations_with_one_fingerprint(destination: ObjectStore) -> None:
+    source = save_set(destination, FIRST, 10)
+    OwnGeneration(destination, FIRST).fork(1, (3, 3), 0)
+    save_set(OwnGeneration(destination, FIRST), FIRST, 20)
+    third = restored(destination, THIRD, source)
+    save_set(third, THIRD, 30)
+    assert prune_erased(third, {0: 5})
+    assert times(destination) == [30, 10]
 
 
 def test_replaced_cluster_deletes_nothing(destination: ObjectStore) -> None:
