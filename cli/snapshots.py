@@ -26,6 +26,7 @@ from perdure.core.errors import (
     SnapshotForeign,
 )
 from perdure.node.config.resolution import ResolvedConfig
+from perdure.node.config.value_types import TIME
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS = 0.5
 _PROGRESS_INTERVAL_MS = 2_000
+_PERIOD = "Generation {generation} can be restored from {from} to {to}."
 _WOULD_RESTORE = (
     "Would restore {folder} to the state of {time} (set {name}). Anything recorded after that time "
     "would be lost."
@@ -90,19 +92,23 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
     """List all snapshot sets at the destination, newest first.
 
     The BYTES column shows how much a restore would download. Creating a set usually uploads much
-    less. The recovery point is the time of the newest state that can be restored.
+    less. The recovery point is the time of the newest state that can be restored, and the periods
+    show which times `restore --until` can go back to.
     """
     from perdure.node.snapshots.generations import read_generations
 
     generations = read_generations(store)
     rows = [row for generation in generations for row in _list_generation(store, generation)]
     recovery = _find_recovery(store) if rows else {}
+    listed = {row["generation"] for row in rows}
+    periods = [row for g in generations if g.number in listed for row in _list_periods(store, g)]
     if as_json:
         emit_json(
             {
                 "cluster": _cluster_name(store, generations[0]) if generations else None,
                 "fingerprint": generations[0].fingerprint if generations else None,
                 "sets": rows,
+                "periods": periods,
                 **recovery,
             }
         )
@@ -120,6 +126,8 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
                 "PINNED": describe_pin,
             },
         )
+        for period in periods:
+            print_message(_PERIOD.format_map(period))
         if recovery:
             print_message(f"The recovery point is {_describe_recovery(recovery)}.")
     else:
@@ -203,6 +211,13 @@ def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
 @click.option(
+    "--until",
+    "until_ms",
+    callback=lambda _context, _option, text: _parse_until(text),
+    metavar="TIME",
+    help="Restore the last state saved at or before this time, such as 2026-01-31T12:00:00Z.",
+)
+@click.option(
     "--accept-data-loss",
     is_flag=True,
     help="Restore even though the destination holds newer state, or an increment is damaged.",
@@ -214,6 +229,7 @@ def restore(
     loaded: ResolvedConfig,
     set_name: str | None,
     *,
+    until_ms: int | None,
     accept_data_loss: bool,
     dry_run: bool,
     as_json: bool,
@@ -221,16 +237,18 @@ def restore(
     """Restore a snapshot set to a single node's data directory.
 
     By default, this restores the newest set and the increments that continuous backup has saved
-    since. If you name a SET, it restores exactly that set.
+    since. If you name a SET, it restores exactly that set. With --until, SET only selects the
+    generation, which defaults to the one in use at that time.
 
     Select the directory with --base-dir and --node-name; it must be empty. This command only reads
     the destination. The node takes it over when it first starts without `read-only`, and continues
     there in a new generation.
     """
     from perdure.core.entropy import SystemEntropy
-    from perdure.node.snapshots.restore import Target, check_empty, check_members, find_backup
+    from perdure.node.snapshots.restore import Target, check_empty, check_members
     from perdure.node.snapshots.restore import restore as restore_set
     from perdure.node.snapshots.restore_loss import open_tail
+    from perdure.node.snapshots.restore_points import select_backup
     from perdure.node.snapshots.saved_registers import PORTS_CLOSED
     from perdure.server.engine_processes.config import check_not_for_engine_processes
 
@@ -238,9 +256,10 @@ def restore(
     folder = config.base_dir / config.node_name
     check_not_for_engine_processes(config.base_dir)  # a single node couldn't start there
     check_empty(folder.absolute())
-    set_name = set_name or config.cluster.restore_set
-    backup = find_backup(store, set_name)
-    document, replays = backup.document, set_name is None
+    if not set_name and until_ms is None:
+        set_name, until_ms = config.cluster.restore_set, config.cluster.restore_until
+    backup = select_backup(store, set_name, until_ms)
+    document, replays = backup.document, set_name is None or until_ms is not None
     check_members(document)
     takeover = _plan_takeover(store, loaded, backup, replays=replays, accepts_loss=accept_data_loss)
     if document.registers is None:
@@ -340,6 +359,28 @@ def keys(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
     show_keys(store, as_json)
 
 
+def _parse_until(text: str | None) -> int | None:
+    try:
+        return None if text is None else TIME.parse(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+
+
+def _list_periods(destination: ObjectStore, generation: "Generation") -> list[Document]:
+    from perdure.node.snapshots.restore_points import list_periods
+
+    number = generation.number
+    try:
+        periods = list_periods(destination, generation)
+    except (SnapshotDamaged, SnapshotForeign, ObjectStoreRefused) as error:
+        print_warning(f"the periods of generation {number} are unknown: {error.message}")
+        return []
+    return [
+        {"generation": number, "from": format_time(p.first_ms), "to": format_time(p.last_ms)}
+        for p in reversed(periods)
+    ]
+
+
 def _list_generation(destination: ObjectStore, generation: "Generation") -> list[Document]:
     from perdure.node.snapshots.generations import open_folder, read_generations
     from perdure.node.snapshots.pins import read_pins
@@ -388,8 +429,8 @@ def _plan_takeover(
         found, own_loss = survey_loss(open_destination(loaded, None), backup, replays=replays)
         if own_loss and not accepts_loss:
             raise NewerSnapshotsExist(
-                f"{url} holds newer state: {own_loss}. Restore from there without naming a set, "
-                "or repeat the command with --accept-data-loss"
+                f"{url} holds newer state: {own_loss}. Restore from there without naming a set "
+                "or a time, or repeat the command with --accept-data-loss"
             )
         replaced.append(found)
         loss = own_loss or loss

@@ -73,7 +73,7 @@ def _restore(config: Config, on_progress: Callable[[str], None]) -> None:
     target = Target(
         folder=folder, cluster=config.cluster_name, node=config.node_name, takeover=takeover
     )
-    if config.cluster.restore_set is not None:
+    if config.cluster.restore_set is not None and backup.tail is None:
         restore(backup.store, document, target, SystemEntropy(), report)
         return
     tail = open_tail(backup)

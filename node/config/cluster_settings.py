@@ -5,7 +5,15 @@ from pathlib import Path
 import msgspec
 
 from perdure.core.limits import LOG_COPIES_MAX, TABLE_COPIES_MAX
-from perdure.node.config.modes import ALL_NODES, CLUSTERS, PROCESS_GROUPS, SERVERS, Risk
+from perdure.node.config.modes import (
+    ALL_NODES,
+    CLUSTERS,
+    PROCESS_GROUPS,
+    SERVERS,
+    Applies,
+    Mode,
+    Risk,
+)
 from perdure.node.config.setting_field import setting
 from perdure.node.config.value_types import (
     ADDRESS,
@@ -18,6 +26,7 @@ from perdure.node.config.value_types import (
     PATH,
     REACHABLE_ADDRESS,
     TEXT,
+    TIME,
     ZONES,
     count,
     optional,
@@ -185,7 +194,15 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         optional(NAME, "newest"),
         SERVERS.given("cluster.restore-from").guarding(Risk.DATA),
         "The name of the snapshot set that `cluster.restore-from` restores. A named set is "
-        "restored without the increments that follow it.",
+        "restored without the increments that follow it, unless you set `cluster.restore-until`.",
+    )
+    restore_until: int | None = setting(
+        None,
+        optional(TIME, "newest"),
+        Applies(Mode.SINGLE).given("cluster.restore-from").guarding(Risk.DATA),
+        "Restore the last state that was saved at or before this time. `cluster.restore-set` then "
+        "only selects the generation. Confirm the loss of later changes with "
+        "`cluster.restore-discard`.",
     )
     restore_discard: str | None = setting(
         None,

@@ -8,6 +8,7 @@ the setting's key and source to the message.
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from enum import Enum
 from ipaddress import IPv6Address
 from pathlib import Path
@@ -16,7 +17,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from perdure.core import durations
+from perdure.core import durations, timestamps
 from perdure.core.http_urls import check_host, check_http_url
 from perdure.core.secret import Secret
 from perdure.node.config import values
@@ -26,6 +27,7 @@ T = TypeVar("T")
 E = TypeVar("E", bound=Enum)
 
 _UNBOUNDED_MS = durations.DURATION_MS_MAX
+_TIME_SYNTAX = "a time with a UTC offset, such as '2026-01-31T12:00:00Z'"
 
 Json = str | int | float | bool | None | dict[str, str]
 
@@ -307,6 +309,15 @@ _LINKS_SYNTAX = "a table of names and URLs; as a variable, 'Logs=https://logs.ex
 _HEADERS_SYNTAX = "a table of names and values; as a variable, 'name=value, name=value'"
 
 
+def _parse_time(raw: object) -> int:
+    with suppress(ValueError):
+        # TOML has its own type for unquoted times.
+        text = raw.isoformat() if isinstance(raw, datetime) else _text(raw)
+        if (time_ms := timestamps.parse_time(text.strip())) >= 0:
+            return time_ms
+    raise ValueError(f"expected {_TIME_SYNTAX}")
+
+
 def _text(raw: object) -> str:
     if not isinstance(raw, str):
         raise ValueError("expected a quoted string")
@@ -360,6 +371,7 @@ def _mask_headers(pairs: tuple[tuple[str, Secret[str]], ...]) -> Json:
 
 BOOLEAN: Kind[bool] = Kind("boolean", "true or false", _boolean, _show_boolean, _identity)
 NAME: Kind[str] = Kind("name", _NAME_SYNTAX, _name, str, _identity)
+TIME = Kind("time", _TIME_SYNTAX, _parse_time, timestamps.format_time, timestamps.format_time)
 TEXT: Kind[str] = Kind("text", _TEXT_SYNTAX, _line, str, _identity)
 PATH: Kind[Path] = Kind("path", "a path", _path, str, str)
 ADDRESS: Kind[Address] = Kind(

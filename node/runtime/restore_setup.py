@@ -8,12 +8,13 @@ import shlex
 
 from msgspec.structs import replace
 
-from perdure.core.errors import DataDirectoryEmpty, NewerSnapshotsExist
+from perdure.core.errors import DataDirectoryEmpty, InvalidConfiguration, NewerSnapshotsExist
 from perdure.core.structured_logging import logger
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.restore import Backup, check_members, find_backup
+from perdure.node.snapshots.restore import Backup, check_members
 from perdure.node.snapshots.restore_loss import check_nothing_follows, survey_loss
+from perdure.node.snapshots.restore_points import select_backup
 from perdure.node.snapshots.saved_registers import PORTS_CLOSED
 from perdure.node.snapshots.takeover import Takeover, plan_takeover, survey
 
@@ -56,12 +57,18 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
     assert source is not None
-    backup = find_backup(source, cluster.restore_set)
+    if config.is_clustered and cluster.restore_until is not None:
+        raise InvalidConfiguration(
+            "cluster.restore-until needs a single node with one engine process: remove it, and "
+            "choose a set with cluster.restore-set"
+        )
+    backup = select_backup(source, cluster.restore_set, cluster.restore_until)
     document = backup.document
     check_members(document)
     # Without a destination, survey the source, which may be configured as the destination later.
     destination = open_store(config.snapshots) or source
-    replays = cluster.restore_set is None and not config.is_clustered
+    is_rewind = backup.tail is not None
+    replays = is_rewind or (cluster.restore_set is None and not config.is_clustered)
     found, loss = survey_loss(destination, backup, replays=replays)
     newest = found.newest if found.newest and loss else document
     is_accepted = cluster.restore_discard == newest.name
@@ -71,10 +78,11 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     if loss and url is not None and not is_accepted:
         raise NewerSnapshotsExist(
             f"{url} holds newer state: {loss}. To restore that state, use "
-            f"cluster.restore-from={url} without cluster.restore-set. To accept the loss, set "
-            f"{option}"
+            f"cluster.restore-from={url} without cluster.restore-set or cluster.restore-until. To "
+            f"accept the loss, set {option}"
         )
-    if not replays and (omitted := loss or survey_loss(source, backup, replays=False)[1]):
+    is_partial = is_rewind or not replays
+    if is_partial and (omitted := loss or survey_loss(source, backup, replays=replays)[1]):
         log.warning("snapshots.restore.incomplete", reason=omitted)
     replaced = [found] if is_accepted or not loss else []
     if document.registers is None:

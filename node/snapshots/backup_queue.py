@@ -48,6 +48,7 @@ class Cut(msgspec.Struct, frozen=True):
     position: ChainPosition
     moment: Moment
     registers: SavedRegisters
+    time_ms: int
 
 
 class Queued(msgspec.Struct, frozen=True):
@@ -75,7 +76,7 @@ class BackupQueue:
         self._fingerprint = fingerprint
         self._records: list[AppliedRecord] = []
         self._has_new_registers = False
-        self._open_bytes = self._closed_bytes = self._closed_ms = 0
+        self._open_bytes = self._closed_bytes = self._closed_ms = self._checked_ms = 0
 
     @property
     def waiting_bytes(self) -> int:
@@ -105,6 +106,7 @@ class BackupQueue:
     ) -> None:
         """Queues the changes since the last increment. Only a final increment may be empty."""
         is_changed = self._newest.ended_at is not None
+        self._checked_ms = now_ms
         if is_changed:
             self._newest = Moment(self._newest.number + 1, lsns)
         if (chain := self.chain) is not None and (is_changed or is_final):
@@ -130,7 +132,8 @@ class BackupQueue:
         """
         if self.chain is None:
             self.chain = Chain(name, self._newest)
-        return Cut(self.chain, self.chain.next_position, self._newest, registers)
+        time_ms = max(self._closed_ms, self._checked_ms)
+        return Cut(self.chain, self.chain.next_position, self._newest, registers, time_ms)
 
     def on_set_saved(self, cut: Cut) -> None:
         cut.chain.has_set = True

@@ -4,12 +4,14 @@ A node uploads its increments in order, so a missing one with a successor means 
 here does blocking I/O.
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.executor import start_thread
+from perdure.core.timestamps import format_time
 from perdure.node.snapshots.increment_format import (
     LOG_PREFIX,
     Increment,
@@ -38,6 +40,8 @@ class Tail:
         recovery_ms: The recovery point, as far as the tail has been read.
         is_final: Whether the node stopped cleanly at that point.
         damage: The error that ended the tail early, if its loss was accepted.
+        until_ms: The time that was passed to ``stop_at``, if any.
+        may_lack_changes: Whether the node may have made changes by then that aren't in the tail.
     """
 
     def __init__(
@@ -53,13 +57,47 @@ class Tail:
         listed = list_increments_from(store, first)
         self._listed = {each.number for each in listed if each.chain == first.chain}
         end = max(first.number, max(self._listed, default=-1) + 1)
-        while document.log is not None and self._exists(end):  # The listing may be stale.
-            end += 1
+        while document.log is not None and has_increment(store, ChainPosition(first.chain, end)):
+            end += 1  # The listing may be stale.
         self.numbers = range(first.number, end)
         self.has_later_chain = any(each.chain > first.chain for each in listed)
-        self.recovery_ms = document.created_ms
+        self.recovery_ms = document.state_ms if document.cut_ms else document.created_ms
         self.is_final = False
         self.damage: SnapshotDamaged | None = None
+        self.until_ms: int | None = None
+        self.may_lack_changes = False
+
+    def stop_at(self, until_ms: int, following: SnapshotSet | None) -> None:
+        """Drops the increments that closed after a time. ``following`` is the next set, if any.
+
+        Raises:
+            SnapshotDamaged, SnapshotForeign: An increment that may be needed can't be read.
+        """
+        closed_ms: dict[int, int] = {}
+        damage: dict[int, SnapshotDamaged] = {}
+
+        def is_beyond(number: int) -> bool:
+            try:
+                closed_ms[number] = self._decode(number, self._download(number)).closed_ms
+            except SnapshotDamaged as error:
+                damage[number] = error
+            return number in damage or closed_ms[number] > until_ms
+
+        self.until_ms, self.recovery_ms = until_ms, self._document.state_ms
+        # A pinned set's chain may continue after the increments that have been deleted.
+        if self.numbers and is_beyond(self.numbers[0]):
+            count = 0
+        else:
+            count = bisect_left(self.numbers, True, key=is_beyond)
+        is_exhausted, self.numbers = count == len(self.numbers), self.numbers[:count]
+        end = ChainPosition(self._chain, self.numbers.stop)
+        if closed_ms.get(end.number - 1, self.recovery_ms) == until_ms:
+            return
+        if end.number in damage:
+            deque(self.read(), maxlen=0)  # An earlier increment may be damaged too.
+            raise self._explain_limit(damage[end.number])
+        is_interrupted = following.log != end if following else self.has_later_chain
+        self.may_lack_changes = is_exhausted and is_interrupted
 
     def check_newest(self) -> None:
         """Checks that retention can't have shortened the tail before its end was found.
@@ -85,7 +123,8 @@ class Tail:
     ) -> Iterator[Increment]:
         """Yields the increments in order, and advances the recovery point.
 
-        With ``accepts_loss``, a missing or damaged increment ends the tail.
+        With ``accepts_loss``, a missing or damaged increment ends the tail, unless a time was
+        requested. Going back in time always accepts a loss, but only of what came later.
 
         Raises:
             SnapshotDamaged, SnapshotForeign: An increment can't be read.
@@ -96,6 +135,8 @@ class Tail:
                 yield increment
                 progress(f"{done:,} of {total:,} increments")
         except SnapshotDamaged as error:
+            if self.until_ms is not None:
+                raise self._explain_limit(error) from error
             self.check_newest()
             if not accepts_loss:
                 raise SnapshotDamaged(
@@ -171,14 +212,22 @@ class Tail:
         position = ChainPosition(self._chain, number)
         return decode_increment(content, position, self._document.fingerprint)
 
-    def _exists(self, number: int) -> bool:
-        try:
-            return self._store.get(self._key(number)) is not None
-        except SnapshotDamaged:  # reported when the increment is read
-            return True
+    def _explain_limit(self, error: SnapshotDamaged) -> SnapshotDamaged:
+        return SnapshotDamaged(
+            f"{error.message}, so the requested time can't be restored. The last state before "
+            f"that increment is from {format_time(self.recovery_ms)}: request that time instead"
+        )
 
     def _key(self, number: int) -> str:
         return increment_key(ChainPosition(self._chain, number))
+
+
+def has_increment(store: ObjectStore, position: ChainPosition) -> bool:
+    """Returns whether an increment exists, even if it is damaged."""
+    try:
+        return store.get(increment_key(position)) is not None
+    except SnapshotDamaged:
+        return True
 
 
 def list_increments_from(store: ObjectStore, start: ChainPosition | None) -> list[ChainPosition]:

@@ -69,6 +69,7 @@ from perdure.storage.object_store import ObjectStore
 
 if TYPE_CHECKING:
     from perdure.node.snapshots.increment_format import Increment
+    from perdure.node.snapshots.log_tail import Tail
 
 _NODE_ID = 1
 _LOCK = "LOCK"
@@ -97,6 +98,8 @@ class Backup(msgspec.Struct, frozen=True):
     document: SnapshotSet
     # True if a restored cluster has since started another generation.
     has_successor: bool = False
+    # The increments to replay, if a point in time was selected.
+    tail: "Tail | None" = None
 
 
 def find_backup(destination: ObjectStore, name: str | None) -> Backup:

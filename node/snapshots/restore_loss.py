@@ -4,6 +4,7 @@ These functions do blocking I/O.
 """
 
 from perdure.core.errors import NewerSnapshotsExist
+from perdure.core.timestamps import format_time
 from perdure.node.snapshots.generations import open_folder
 from perdure.node.snapshots.log_tail import Tail
 from perdure.node.snapshots.restore import Backup
@@ -21,7 +22,7 @@ def survey_loss(
     """
     found, document = survey(destination), backup.document
     if (newer := found.newer_than(document)) is not None:
-        return found, describe_loss(document, newer)
+        return found, _describe_rewind(backup) or describe_loss(document, newer)
     if (newest := found.newest) is None or newest.log is None:
         return found, None
     folder = next(g.folder for g in found.generations if g.fingerprint == newest.fingerprint)
@@ -29,21 +30,24 @@ def survey_loss(
     if newest.name != document.name:  # The backup comes from another destination.
         is_lost = tail.has_changes(after_ms=document.created_ms)
     else:  # The backup may be an outdated copy of this destination.
-        is_lost = tail.has_changes(skip=len(Tail(backup.store, document).numbers) if replays else 0)
+        replayed = (backup.tail or Tail(backup.store, document)).numbers if replays else ()
+        is_lost = tail.has_changes(skip=len(replayed))
     if not is_lost:
         return found, None
-    return found, (
+    return found, _describe_rewind(backup) or (
         f"continuous backup saved further changes after the set {newest.name}. Without them, calls "
         "accepted since then are lost, and steps completed since then run again"
     )
 
 
 def open_tail(backup: Backup) -> Tail:
-    """Returns the increments that follow a destination's newest set.
+    """Returns the increments up to the selected time, or all that follow the newest set.
 
     Raises:
         SnapshotDamaged: The set has just been replaced.
     """
+    if backup.tail is not None:
+        return backup.tail
     tail = Tail(backup.store, backup.document)
     tail.check_newest()
     return tail
@@ -70,9 +74,25 @@ def describe_gaps(backup: Backup, tail: Tail) -> list[str]:
     gaps: list[str] = []
     if tail.damage is not None:
         gaps.append(f"{tail.damage.message}. That increment and all later ones are left out")
-    if tail.has_later_chain or backup.has_successor:
+    if tail.until_ms is not None:
+        if tail.may_lack_changes:
+            gaps.append(
+                f"the backup has a gap after {format_time(tail.recovery_ms)}. Any changes between "
+                "then and the requested time can't be restored"
+            )
+    elif tail.has_later_chain or backup.has_successor:
         gaps.append(
             "changes made after the recovery point can't be restored, because the node hasn't "
             "saved the snapshot set that they depend on"
         )
     return gaps
+
+
+def _describe_rewind(backup: Backup) -> str | None:
+    if backup.tail is None or backup.tail.until_ms is None:
+        return None
+    return (
+        f"going back to {format_time(backup.tail.until_ms)} in generation "
+        f"{backup.generation.number} loses the calls accepted since, and runs the steps completed "
+        "since again"
+    )

@@ -645,6 +645,7 @@ class SnapshotScheduler:
             registers=registers,
             log=cut.position if cut is not None else None,
             series_ms=series_ms,
+            cut_ms=cut.time_ms if cut is not None else None,
         )
         await self._check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)

@@ -182,11 +182,19 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     # Present if the set was taken only to begin a chain. Such sets replace each other if they have
     # the same value, which is the time of the first one.
     series_ms: int | None = None
+    # When the tables were frozen, which is after ``created_ms``. None without continuous backup.
+    cut_ms: int | None = None
 
     @property
     def name(self) -> str:
         """The name by which operators refer to the set, in the form ``<created_ms>-<id>``."""
         return f"{self.created_ms:015d}-{self.id}"
+
+    @property
+    def state_ms(self) -> int:
+        """The earliest time that is known to follow every change in the set."""
+        snapshots_ms = max((each.snapshot.created_ms for each in self.members), default=0)
+        return max(self.created_ms, self.cut_ms or snapshots_ms)
 
 
 class Pin(SnapshotSet, frozen=True, kw_only=True):

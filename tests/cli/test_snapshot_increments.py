@@ -8,17 +8,23 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
-from tests.support.snapshot_generations import SECOND
+from tests.support.snapshot_generations import SECOND, save_set
 from tests.support.snapshot_tails import LATER_CHAIN, SET_LSN, Chain, counter_record, read_counter
 
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
-from perdure.core.errors import NewerSnapshotsExist, SnapshotDamaged, SnapshotForeign
+from perdure.core.errors import (
+    InvalidConfiguration,
+    NewerSnapshotsExist,
+    SnapshotDamaged,
+    SnapshotForeign,
+)
 from perdure.engine.state_machine import Origin
 from perdure.node.config.cluster_settings import ClusterConfig, EtcdConfig
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.restore_setup import plan_restore
 from perdure.node.runtime.snapshot_setup import open_store
+from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.restore import find_set
 from perdure.node.snapshots.saved_registers import TAKEOVER_KEY
 from perdure.node.snapshots.snapshot_format import ChainPosition
@@ -152,6 +158,35 @@ def test_named_set_is_restored_exactly(machine: Machine) -> None:
     assert machine.take_over().source_lsns[0] == SET_LSN
 
 
+def test_going_back_in_time_needs_accepted_loss(machine: Machine) -> None:
+    for _ in range(3):
+        machine.chain.append()
+    (period,) = machine.run("list").json["periods"]
+    assert machine.run("restore", "--dry-run", "--until", period["to"]).code == 0
+    assert "UTC offset" in machine.run("restore", "--until", "1970-01-01T00:00:02").err
+    rewind = ("restore", "--until", "1970-01-01T01:00:02.9+01:00")
+    assert "SNAP0005" in machine.run(*rewind).err
+    assert machine.run(*rewind, _ACCEPT).json["recovery_point"] == "1970-01-01T00:00:02.000Z"
+    assert read_counter(machine.data) == 2
+    assert machine.take_over().source_lsns[0] == SET_LSN + 2
+
+
+def test_leftover_settings_do_not_rewind_a_later_restore(machine: Machine) -> None:
+    machine.chain.append()
+    machine.chain.append()
+    name = machine.chain.document.name
+    with pytest.raises(NewerSnapshotsExist, match=f"restore-discard={name}"):
+        machine.start(restore_until=1500)
+    settings = {"restore_set": name, "restore_until": 1500, "restore_discard": name}
+    machine.start(**settings)
+    assert read_counter(machine.data) == 1
+    machine.take_over()
+    save_set(OwnGeneration(machine.chain.store, SECOND), SECOND, 5000)
+    shutil.rmtree(machine.data)
+    with pytest.raises(NewerSnapshotsExist, match="restore-until"):
+        machine.start(**settings)
+
+
 def test_outdated_copy_of_the_destination_is_refused(machine: Machine, tmp_path: Path) -> None:
     machine.chain.append()
     source = ("--destination", shutil.copytree(machine.bucket, tmp_path / "copy").as_uri())
@@ -166,6 +201,8 @@ def test_cluster_refuses_to_leave_out_increments(machine: Machine) -> None:
         return plan_restore(replace(machine.config(**settings), etcd=etcd))[1]
 
     assert plan().heads
+    with pytest.raises(InvalidConfiguration, match="single node"):
+        plan(restore_until=1000)
     machine.chain.append()
     with pytest.raises(NewerSnapshotsExist, match="create --final"):
         plan()

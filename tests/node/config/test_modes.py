@@ -40,6 +40,7 @@ _SAMPLES = (
         "https://example.com",
     ),
     *("file:///a", "a=127.0.0.1:7777", "a=https://example.com", "a=b", "example.com"),
+    "2026-01-31T12:00:00Z",
 )
 _PROGRAM = Service("Modes")
 
@@ -111,6 +112,7 @@ def test_workers_and_embedded_engines_report_each_setting(
     assert refused == {
         *("ingress.access", "ingress.cors", "auth.access-file"),
         *("tls.certificate-file", "tls.required", "cluster.restore-from", "cluster.restore-set"),
+        "cluster.restore-until",
     }
 
 
