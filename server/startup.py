@@ -50,6 +50,7 @@ from perdure.server.setup.auth import make_authenticators
 from perdure.server.setup.rules import open_rules
 from perdure.server.setup.streams import NodeStreams
 from perdure.server.shutdown import Shutdown, StopStep
+from perdure.storage.data_directory import RUNS_FILE
 from perdure.storage.disk import Disk
 from perdure.web.connection_pool import HttpClient
 from perdure.web.exchange import Application
@@ -438,7 +439,9 @@ class Startup:
         """Sets up the snapshot store and scheduler, or returns None if the node needs neither."""
         config = self._config
         has_snapshots = config.snapshots.destination is not None or config.is_clustered
-        if not has_snapshots or not isinstance(self._storage, FolderStorage):
+        if not isinstance(self._storage, FolderStorage):
+            return None
+        if not has_snapshots and not disk.exists(RUNS_FILE):
             return None
         from perdure.node.runtime.snapshot_setup import SnapshotContext, open_snapshots
 
@@ -537,7 +540,10 @@ class Startup:
             options = msgspec.structs.replace(options, is_read_only=True)
         others: OtherNodes | None = None
         if metadata.cluster is None:
-            runtime: Runtime = SingleNodeRuntime(metadata.identity, ports, options)
+            node = SingleNodeRuntime(metadata.identity, ports, options)
+            if stores.snapshots is not None:
+                node.before_leading = partial(stores.snapshots.begin_run, node, metadata.registers)
+            runtime: Runtime = node
         else:
             from perdure.server.setup.cluster import make_cluster_runtime
 

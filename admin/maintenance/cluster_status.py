@@ -146,6 +146,8 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     failing: Mapping[str, Mapping[str, str]] = {}
     # None unless continuous backup has fallen behind.
     late_backup: BackupStatistics | None = None
+    # True if snapshots fail because the destination belongs to another cluster or copy.
+    has_snapshot_conflict: bool = False
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):

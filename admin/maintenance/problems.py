@@ -293,6 +293,13 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
 
 def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
     name = status.name_of(status.seen_by)
+    if status.findings.has_snapshot_conflict:
+        yield Problem(
+            Severity.CRITICAL,
+            f"there is a problem with snapshots on {name}: {status.findings.snapshot_failure}",
+            "nothing is backed up until you resolve this conflict (see error SNAP0002)",
+        )
+        return
     if (backup := status.findings.late_backup) is not None:
         cause = "the object store is slow or isn't responding"
         if not backup.has_set:

@@ -124,6 +124,7 @@ class MaintenanceService:
             self._read_handlers(),
             find_failing(self._node),
             self._late_backup(),
+            has_snapshot_conflict=snapshotter is not None and snapshotter.has_conflict,
         )
         return read_cluster_status(self._runtime, self._addresses, findings)
 

@@ -6,7 +6,7 @@ can run the same code.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from perdure.cluster.log.segment_log import LogBatcher, SegmentLog
@@ -41,6 +41,8 @@ class SingleNodeRuntime(Runtime):
         gateway = self.gateway = LocalGateway(self.partitions, placement.choose_partition_key)
         gateway.check_hold = self.upgrade.check
         self.upgrade.on_change(self._raise_apply_version)
+        # Runs once the log has been replayed, before anything is appended. It may refuse the start.
+        self.before_leading: Callable[[], Awaitable[None]] | None = None
 
     # --- Opening --------------------------------------------------------------------------------
 
@@ -57,6 +59,8 @@ class SingleNodeRuntime(Runtime):
             store = PartitionStore(env, self.identity.fingerprint, partition)
             self.partitions.append(self._factory.create(store, partition))
         self._replay()
+        if self.before_leading is not None:
+            await self.before_leading()
         is_new = not any(local.processor.store.applied_lsn for local in self.partitions)
         # The hold must be in place before ``_lead`` raises the apply version.
         if self._options.holds_upgrade and not is_new:

@@ -19,7 +19,12 @@ from perdure.cluster.metadata.register_store import MetadataStore, Registers
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy, SystemEntropy
-from perdure.core.errors import InvalidConfiguration, ObjectStoreUnavailable
+from perdure.core.errors import (
+    InvalidConfiguration,
+    ObjectStoreUnavailable,
+    PerdureError,
+    SnapshotForeign,
+)
 from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
@@ -35,13 +40,16 @@ from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.modes import as_cluster
 from perdure.node.runtime.scrubber import touch_partitions
+from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.generations import OwnGeneration, open_folder
+from perdure.node.snapshots.ownership import Ownership
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
-from perdure.node.snapshots.saved_registers import TAKEOVER_KEY
+from perdure.node.snapshots.run_history import Run, read_history, write_history
+from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, count_changes
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore
@@ -67,6 +75,8 @@ log = logger("snapshots")
 
 # Retry delay while a starting node waits for the object store.
 STORE_AWAITED_RETRY_MS = 1_000
+# How long a starting node waits to learn whether a restore has replaced it.
+REPLACEMENT_CHECK_MS = 3_000
 # However short `shutdown-timeout` is, a stopping node allows this long for its first set, and as
 # long again for its last increments.
 BACKUP_STOP_MS_MIN = 10_000
@@ -244,6 +254,7 @@ class NodeSnapshots:
         self._scan_thread = PoolExecutor("downloads", 1)
         self._backup_thread = PoolExecutor("backup", 1)
         self._backup: ContinuousBackup | None = None
+        self._run: Run | None = None
         self._backed_up: Sequence[LocalPartition] = ()
         self._stop_deadline = 0.0
         self._unpack_numbers = count(1)
@@ -266,6 +277,36 @@ class NodeSnapshots:
             snapshot_source=self._make_source(),
             snapshot_writer=self._writer,
         )
+
+    async def begin_run(self, runtime: SingleNodeRuntime, registers: Registers) -> None:
+        """Records a single node's start. Call this before the node appends to its log.
+
+        Raises:
+            SnapshotForeign: A restore has replaced the node.
+        """
+        context, config = self._context, self._config.snapshots
+        history = read_history(context.disk)
+        segments = [meta.chain[-1] for _, meta in sorted(runtime.metas.items())]
+        lsns = tuple(each.base_lsn - 1 for each in segments)
+        times_ms = [local.processor.store.time_ms for local in runtime.partitions]
+        self._run = Run(
+            epoch=segments[0].epoch,
+            id=context.entropy.bits(64),
+            lsns=lsns,
+            register_changes=count_changes(await registers.scan("")),
+            worked_ms=history.last_work_ms(lsns, times_ms),
+        )
+        history = history.with_run(self._run)
+        if self._store is None or config.destination is None:
+            write_history(context.disk, history)  # The destination may be set again later.
+            return
+        fingerprint = context.identity.fingerprint.hex()
+        has_chains = config.log_interval_ms is not None
+        self._store.guard = Ownership(
+            context.disk, history, config.destination, fingerprint, has_chains=has_chains
+        ).check
+        if not self._config.read_only:
+            await self._check_not_replaced(self._store, self._run)
 
     def start(
         self,
@@ -344,6 +385,24 @@ class NodeSnapshots:
 
     # --- Parts ----------------------------------------------------------------------------------
 
+    async def _check_not_replaced(self, store: OwnGeneration, run: Run) -> None:
+        url = self._config.snapshots.destination
+        try:
+            async with asyncio.timeout(REPLACEMENT_CHECK_MS / 1000):
+                successor = await run_in_executor(self._transfer_threads, store.find_replacement)
+        except (TimeoutError, PerdureError) as error:
+            reason = str(error) or "the object store didn't respond in time"
+            log.warning("snapshots.store.unchecked", destination=url, reason=reason)
+            return
+        # A node that has worked since may be production, and the restored one a stray copy.
+        if successor is not None and run.worked_ms <= successor.created_ms:
+            raise SnapshotForeign(
+                f"this node has been replaced: a restored node took over {url} as generation "
+                f"{successor.number}, and this one has done no work since. Running both would "
+                "repeat that node's work. To inspect this one, start it with read-only=true. To "
+                "run it anyway, give it a new snapshots.destination"
+            )
+
     def _make_writer(self, store: OwnGeneration, key_id: str) -> SnapshotWriter:
         context, config = self._context, self._config
         owner = _owner_of(context.identity)
@@ -376,14 +435,14 @@ class NodeSnapshots:
         context, interval_ms = self._context, self._config.snapshots.log_interval_ms
         if self._store is None or interval_ms is None:
             return None
-        assert isinstance(registers, FileMetadata)
+        assert isinstance(registers, FileMetadata) and self._run is not None
         ports = ContinuousBackupPorts(
             store=self._store,
             thread=self._backup_thread,
             processors=processors,
             current_registers=registers.current,
             clock=context.clock,
-            entropy=context.entropy,
+            run=self._run,
         )
         return ContinuousBackup(ports, context.identity.fingerprint.hex(), interval_ms)
 

@@ -73,6 +73,7 @@ class BackupQueue:
         # What a restore would recover. Nothing is assumed about the backups of earlier processes.
         self.restorable = self._newest = Moment(0, {}, now)
         self.registers = registers
+        self.register_changes = 0
         self._fingerprint = fingerprint
         self._records: list[AppliedRecord] = []
         self._has_new_registers = False
@@ -118,6 +119,7 @@ class BackupQueue:
                 records=tuple(self._records),
                 registers=self.registers if self._has_new_registers else None,
                 is_final=is_final,
+                register_changes=self.register_changes,
             )
             size = self._open_bytes + _size_of(increment.registers)
             self.closed.append(Queued(chain, increment, self._newest, size))

@@ -16,7 +16,6 @@ import msgspec
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import Clock
 from perdure.core.durations import format_duration
-from perdure.core.entropy import Entropy
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.retry import Backoff
@@ -32,7 +31,8 @@ from perdure.node.snapshots.increment_format import (
     encode_increment,
     increment_key,
 )
-from perdure.node.snapshots.saved_registers import is_worth_saving, registers_to_save
+from perdure.node.snapshots.run_history import Run
+from perdure.node.snapshots.saved_registers import count_changes, is_worth_saving, registers_to_save
 from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
 from perdure.node.snapshots.status import BackupStatistics
 from perdure.storage.object_store import Contended, ObjectStore
@@ -55,7 +55,8 @@ class ContinuousBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
     # Returns all metadata registers. It is synchronous, so that they match the records.
     current_registers: Callable[[], Mapping[str, Versioned]]
     clock: Clock
-    entropy: Entropy
+    # Chains are named after this run.
+    run: Run
 
 
 class ContinuousBackup:
@@ -123,8 +124,7 @@ class ContinuousBackup:
             return None
         ports = self._ports
         self._close_increment()
-        epoch = ports.processors[0].store.applied_epoch
-        name = chain_name(epoch, next(self._cut_numbers), ports.entropy.bits(64))
+        name = chain_name(ports.run.epoch, next(self._cut_numbers), ports.run.id)
         return self._queue.cut(name, registers_to_save(ports.current_registers()))
 
     def on_set_saved(self, cut: Cut) -> None:
@@ -181,6 +181,7 @@ class ContinuousBackup:
         if is_worth_saving(registers, self._queue.registers):
             # Assume the earliest possible time, so that the lag is never understated.
             self._queue.change_registers(registers, self._registers_checked_at)
+            self._queue.register_changes = count_changes(self._ports.current_registers())
         self._registers_checked_at = self._clock.monotonic()
 
     def _close_increment(self, *, is_final: bool = False) -> None:

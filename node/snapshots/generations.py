@@ -12,7 +12,7 @@ g/<fingerprint>-<partitions>-<n>/   the same cluster after n unsafe closes
 All access to the object store in this module uses blocking I/O.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import msgspec
@@ -160,6 +160,8 @@ class OwnGeneration:
         self.known: Generation | None = None
         # Every generation that has been read, by number, in case the store loses its document.
         self._seen: dict[int, Generation] = {}
+        # Receives the generation's store before every write, and raises an error to prevent it.
+        self.guard: Callable[[ObjectStore], None] | None = None
 
     def find(self) -> Generation:
         """Returns the cluster's generation, or generation 1 if the destination is empty.
@@ -249,7 +251,7 @@ class OwnGeneration:
         return self.open().list(prefix, after)
 
     def check_newest(self) -> None:
-        """Raises ``SnapshotForeign`` if another cluster has taken over the destination."""
+        """Raises ``SnapshotForeign`` if another cluster or copy has taken over the destination."""
         successor = _read_generation(self.destination, self.find().number + 1)
         if successor is not None:
             raise SnapshotForeign(
@@ -258,6 +260,15 @@ class OwnGeneration:
                 "running, they repeat each other's work: stop one of them. To keep this one, "
                 "give it a new snapshots.destination"
             )
+        if self.guard is not None:
+            self.guard(self.open())
+
+    def find_replacement(self) -> Generation | None:
+        """Returns the first generation that a restore has started after this one, if any."""
+        generations = read_generations(self.destination)
+        own = find_own(generations, self._owner)
+        later = (each for each in reversed(generations) if own and each.number > own.number)
+        return next((each for each in later if each.fingerprint != self._owner.fingerprint), None)
 
 
 def find_own(generations: list[Generation], owner: SnapshotOwner) -> Generation | None:

@@ -56,6 +56,8 @@ class Increment(Document, frozen=True, kw_only=True):
     registers: SavedRegisters | None = None
     # True if the node then stopped cleanly.
     is_final: bool = False
+    # The result of ``count_changes`` for the registers. Always 0 in release 0.8.0.
+    register_changes: int = 0
 
 
 def encode_increment(increment: Increment) -> bytes:
@@ -96,6 +98,12 @@ def decode_increment(content: bytes, position: ChainPosition, fingerprint: str) 
 def chain_name(epoch: int, counter: int, random_bits: int) -> str:
     """Names a chain after the leader epoch, its number within the process and 64 random bits."""
     return f"{epoch:012d}-{counter:06d}-{random_bits:016x}"
+
+
+def run_of(chain: str) -> tuple[int, int]:
+    """Returns the epoch and the random bits in a chain's name, or raises ``ValueError``."""
+    epoch, _, random_bits = chain.split("-")
+    return int(epoch), int(random_bits, 16)
 
 
 def increment_key(position: ChainPosition) -> str:

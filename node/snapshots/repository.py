@@ -129,6 +129,8 @@ class SnapshotRepository:
             SnapshotForeign: The prefix belongs to another cluster.
         """
         await self._retry(partial(claim_prefix, self._ports.store, self.owner))
+        if isinstance(store := self._ports.store, OwnGeneration) and store.guard is not None:
+            await self._retry(store.check_newest)
 
     async def rewrite_generations(self) -> None:
         """Puts back any lost documents that lead a restore to this cluster's generation."""

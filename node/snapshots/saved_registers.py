@@ -64,6 +64,12 @@ def is_worth_saving(current: SavedRegisters, saved: SavedRegisters) -> bool:
     return registry != saved_registry or any(others.get(k) != saved_others.get(k) for k in keys)
 
 
+def count_changes(registers: Mapping[str, Versioned]) -> int:
+    """Returns how often a single node has written the registers that are worth saving."""
+    keys = (key for key in registers if _is_saved(key) and not key.startswith(last_used.PREFIX))
+    return sum(registers[key].version for key in keys)
+
+
 def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:
     """Returns the metadata registers that a restored cluster inherits from a snapshot set.
 

@@ -136,6 +136,8 @@ class SnapshotScheduler:
         self.destination = destination
         # All existing sets, including pinned ones, newest first.
         self.sets: list[SnapshotSet] = []
+        # True while the destination belongs to another cluster, or to a copy of this node.
+        self.has_conflict = False
         self._ports = ports
         self._writer = ports.writer
         self._repository = ports.writer.ports.repository
@@ -496,7 +498,7 @@ class SnapshotScheduler:
         await self._load_latest()
         await self._read_sets()
         self._fault = await repository.test()
-        self._is_sound = self._fault is None
+        self._is_sound, self.has_conflict = self._fault is None, False
         self._tested_at = now
         if self._fault is not None:
             log.error("snapshots.store.unsound", destination=self.destination, fault=self._fault)
@@ -526,6 +528,7 @@ class SnapshotScheduler:
         self._tested_at = None  # the store may have changed: read everything again
         if isinstance(error, ObjectStoreRefused | SnapshotForeign):
             self._is_sound, self._fault = False, error.message
+            self.has_conflict = isinstance(error, SnapshotForeign)
         if str(error) != self._last_failure:
             # Log a persistent failure only once.
             log.error("snapshots.failed", destination=self.destination, reason=str(error))

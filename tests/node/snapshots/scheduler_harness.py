@@ -19,6 +19,7 @@ from perdure.node.runtime.scrubber import schedule_scrub, touch_partitions
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.run_history import Run
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.snapshot_format import (
@@ -127,7 +128,7 @@ class SchedulerHarness:
             processors=[led.processor for led in self.life.host.partitions],
             current_registers=lambda: self.registers,
             clock=self.life.clock,
-            entropy=self._entropy,
+            run=Run(self.life.host.metas[0].epoch, self._entropy.bits(64), ()),
         )
         self.backup = ContinuousBackup(ports, fingerprint, 1_000)
         return self.backup
