@@ -25,7 +25,7 @@ from perdure.node.snapshots.increment_format import (
     increment_key,
     run_of,
 )
-from perdure.node.snapshots.increment_pruning import list_increments
+from perdure.node.snapshots.log_tail import list_increments_from
 from perdure.node.snapshots.run_history import RunHistory, write_history
 from perdure.node.snapshots.snapshot_files import list_sets, read_latest
 from perdure.node.snapshots.snapshot_format import ChainPosition, Document, decode, encode
@@ -127,9 +127,9 @@ class Ownership:
             lsns = ((each.partition, each.snapshot.lsn) for each in newest.members)
             if history.lacks(newest.members[0].snapshot.epoch, lsns):
                 return _OLDER_COPY
-        starts = [newest.log] if newest is not None and newest.log is not None else []
-        starts += [ChainPosition(claimed, 0)] if claimed is not None else []
-        known = sorted([*starts, *list_increments(store)])
+        start = newest.log if newest is not None else None
+        starts = [*filter(None, (start, ChainPosition(claimed, 0) if claimed else None))]
+        known = sorted([*starts, *list_increments_from(store, start)])
         # These differ if the newest chain has no set yet, or if release 0.8.0 wrote it.
         for chain in sorted({each.chain for each in (*starts, *known[-1:])}):
             epoch, id = run_of(chain)

@@ -1,0 +1,179 @@
+"""Which copy of a data directory may write to the destination."""
+
+import random
+import shutil
+from itertools import count
+from unittest.mock import patch
+
+import pytest
+from tests.simulator.environment.ports import SimEntropy
+
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign, SnapshotsUnavailable
+from perdure.node.snapshots import run_history
+from perdure.node.snapshots.increment_format import (
+    AppliedRecord,
+    Increment,
+    chain_name,
+    encode_increment,
+    increment_key,
+)
+from perdure.node.snapshots.ownership import CLAIM_KEY, Ownership
+from perdure.node.snapshots.run_history import Run, read_history
+from perdure.node.snapshots.snapshot_format import ChainPosition
+from perdure.storage.disk import DiskFullError, OsDisk
+from perdure.storage.encrypted_store import SealedStore
+from perdure.storage.object_store import DirectoryStore
+
+_FINGERPRINT = "ab" * 16
+_IDS = count(1)
+
+
+class Machine:
+    """The data directory of a node with one partition."""
+
+    def __init__(self, folder, store):
+        folder.mkdir(exist_ok=True)
+        self.disk, self.store = OsDisk(folder), store
+        self.epoch = self.lsn = self.changes = 0
+
+    def start(self, *, is_0_8=False, has_chains=True):
+        self.epoch += 1
+        run = Run(self.epoch, next(_IDS), (self.lsn,), self.changes)
+        self._chain, self._numbers = chain_name(run.epoch, 0, run.id), count()
+        if not is_0_8:
+            history = read_history(self.disk).with_run(run)
+            self._guard = Ownership(self.disk, history, "url", _FINGERPRINT, has_chains=has_chains)
+        return self
+
+    def claim(self):
+        self._guard.check(self.store)
+        assert self._chain.encode() in self.store.get(CLAIM_KEY).content
+
+    def back_up(self, records=1):
+        self.lsn += records
+        increment = Increment(
+            fingerprint=_FINGERPRINT,
+            position=ChainPosition(self._chain, next(self._numbers)),
+            closed_ms=0,
+            records=(AppliedRecord(0, self.lsn, self.epoch, 0, None, b""),) * records,
+            register_changes=self.changes,
+        )
+        self.store.put(key := increment_key(increment.position), encode_increment(increment))
+        return key
+
+    def copy(self):
+        copy = Machine(shutil.copytree(self.disk.root, self.disk.root.parent / "copy"), self.store)
+        copy.epoch, copy.lsn, copy.changes = self.epoch, self.lsn, self.changes
+        return copy
+
+    def assert_refused(self, cause):
+        before = self.store.get(CLAIM_KEY)
+        with pytest.raises(SnapshotForeign, match=f"{cause}.*new snapshots.destination"):
+            self._guard.check(self.store)
+        assert self.store.get(CLAIM_KEY) == before
+
+
+@pytest.fixture
+def node(tmp_path):
+    node = Machine(tmp_path / "node", DirectoryStore(tmp_path / "bucket"))
+    node.start().claim()
+    node.back_up()
+    return node
+
+
+@pytest.mark.parametrize("is_0_8", [False, True])
+@pytest.mark.parametrize("has_chains", [False, True])
+def test_older_copy_is_refused_even_after_it_overtakes_the_backup(node, is_0_8, has_chains):
+    if is_0_8:
+        node.start(is_0_8=True)
+    copy = node.copy()
+    node.back_up()
+    node.back_up(records=0)
+    copy.start().lsn += 100
+    copy.start(has_chains=has_chains).assert_refused("older copy")
+    node.start().claim()
+
+
+def test_copy_that_lacks_only_a_register_change_is_refused(node):
+    copy = node.copy()
+    node.changes += 1
+    node.back_up(records=0)
+    copy.start().assert_refused("older copy")
+    node.start().claim()
+
+
+def test_stale_listing_does_not_hide_newer_work(node):
+    copy = node.copy()
+    node.back_up()
+    with patch.object(DirectoryStore, "list", return_value=()):
+        copy.start().assert_refused("older copy")
+
+
+def test_copy_from_before_a_rollback_is_refused(node):
+    copy = node.copy()
+    node.start(is_0_8=True).back_up()
+    copy.start().assert_refused("another copy")
+
+
+def test_only_one_of_two_equal_copies_writes(node):
+    copy = node.copy().start()
+    copy.claim()
+    node.assert_refused("another copy")
+    copy.start().claim()
+
+
+def test_copy_that_loses_the_race_for_the_claim_is_refused(node, tmp_path):
+    def put_second(*arguments):
+        node.start().claim()
+        node.store.put(*arguments)
+
+    copy = node.copy().start()
+    copy.store = DirectoryStore(tmp_path / "bucket")
+    with patch.object(copy.store, "put", put_second), pytest.raises(ObjectStoreUnavailable):
+        copy.claim()
+    copy.assert_refused("another copy")
+
+
+def test_refusal_lasts_until_the_destination_is_empty(node):
+    copy = node.copy()
+    key = node.back_up()
+    copy.start().assert_refused("older copy")
+    node.store.delete(key)
+    copy.start().assert_refused("older copy")
+    for each in list(node.store.list("")):
+        node.store.delete(each.key)
+    copy.claim()
+    copy.start().claim()
+
+
+def test_crash_loop_does_not_cost_the_destination(node, monkeypatch):
+    monkeypatch.setattr(run_history, "RUNS_MAX", 2)
+    for _ in range(3):
+        node.start()
+    node.claim()
+
+
+def test_nothing_is_claimed_until_the_run_is_on_disk(node):
+    with patch.object(node.disk, "replace", side_effect=DiskFullError()):
+        node.start()
+        with pytest.raises(SnapshotsUnavailable):
+            node.claim()
+    node.claim()
+    node.start().claim()
+
+
+@pytest.mark.parametrize("damaged", ["runs", "claim", "increment"])
+def test_damage_does_not_cost_the_destination(node, damaged):
+    if damaged == "runs":
+        node.disk.replace("RUNS", b"\xff")
+    else:
+        node.store.put(CLAIM_KEY if damaged == "claim" else node.back_up(), b"\xff")
+    node.start().claim()
+
+
+def test_retired_key_does_not_cost_the_destination(node):
+    plain, entropy = node.store, SimEntropy(random.Random(0))
+    for key in (b"1", b"2"):
+        node.store = SealedStore(plain, [key * 32], entropy)
+        node.start().claim()
+        node.back_up()
