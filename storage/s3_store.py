@@ -3,8 +3,8 @@
 Credentials come from the standard AWS sources: the environment, a profile, or a container or
 instance role.
 
-Automatic retries are disabled for conditional writes. If the response to a successful write were
-lost, the retry would report a conflict with that write.
+A small request that gets no response is repeated early, on another connection. A repeated
+conditional write may conflict with its own first attempt, so boto3 must never retry one unnoticed.
 """
 
 import threading
@@ -18,10 +18,16 @@ from zlib import crc32
 
 import msgspec
 
+from perdure.core.clock import Clock, SystemClock
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.invariant import invariant
 from perdure.core.keep_alive import keep_alive_options
-from perdure.core.limits import OBJECT_PART_BYTES, OBJECT_WHOLE_BYTES_MAX, SNAPSHOT_TRANSFERS_MAX
+from perdure.core.limits import (
+    MIB,
+    OBJECT_PART_BYTES,
+    OBJECT_WHOLE_BYTES_MAX,
+    SNAPSHOT_TRANSFERS_MAX,
+)
 from perdure.storage.object_store import (
     Absent,
     Condition,
@@ -35,10 +41,16 @@ from perdure.storage.object_store import (
 # Timeouts of requests to the object store.
 OBJECT_CONNECT_TIMEOUT_MS = 5_000
 OBJECT_READ_TIMEOUT_MS = 60_000
+# How long the first attempts of a small request tolerate silence.
+OBJECT_EARLY_TIMEOUTS_MS = (2_000, 8_000)
+# Larger uploads may legitimately spend seconds in network buffers, and are costly to repeat.
+OBJECT_SMALL_BYTES_MAX = MIB
 
 
 _NO_LIBRARY = "snapshots in S3 require the boto3 package: pip install 'perdure[s3]'"
 _ATTEMPTS_MAX = 4
+# An early timeout is used only if it exceeds the store's last response time by this factor.
+_TIMEOUT_MARGIN = 1.5
 _MISSING = frozenset({"NoSuchKey", "404", "NotFound"})
 _BUSY = frozenset({"SlowDown", "Throttling", "RequestTimeout", "RequestTimeTooSkewed"})
 _UNCONFIGURED = (
@@ -82,11 +94,13 @@ class S3Options(msgspec.Struct, frozen=True, kw_only=True):
 class S3Store:
     """An ``ObjectStore`` that keeps its objects in an S3 bucket, under an optional key prefix."""
 
-    def __init__(self, options: S3Options) -> None:
+    def __init__(self, options: S3Options, clock: Clock | None = None) -> None:
+        self._clock = clock or SystemClock()
+        self._took_ms: dict[str, float] = {}  # the duration of the last request of each kind
         self._options = options
         self._prefix = f"{options.prefix}/" if options.prefix else ""
         self._lock = threading.Lock()
-        self._clients: dict[int, Any] = {}
+        self._clients: dict[tuple[int, int], Any] = {}
         self._credentials: _Credentials | None = None
 
     def get(self, key: str) -> StoredObject | None:
@@ -94,7 +108,7 @@ class S3Store:
             response = client.get_object(Bucket=self._options.bucket, Key=self._prefix + key)
             return StoredObject(response["Body"].read(), response["ETag"])
 
-        return self._find(get)
+        return self._find("get", get)
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
         target = {"Bucket": self._options.bucket, "Key": self._prefix + key}
@@ -109,20 +123,35 @@ class S3Store:
             invariant(not isinstance(condition, Match), "large objects are written once", key=key)
             return self._put_in_parts(target, content, conditions)
 
+        sent = 0
+
         def put(client: Any) -> str:
+            nonlocal sent
+            sent += 1
             return _etag_of(
                 client.put_object(
                     **target, Body=content, **_checksum(target, content), **conditions
                 )
             )
 
-        return self._call(put, 1 if conditions else _ATTEMPTS_MAX)
+        attempts = 1 if conditions else _ATTEMPTS_MAX
+        if len(content) > OBJECT_SMALL_BYTES_MAX:
+            return self._call(put, attempts)
+        try:
+            return self._call_small("put", put, attempts)
+        except (ConditionFailed, Contended) as error:
+            if sent == 1:
+                raise
+            # These errors promise that nothing was written, but an earlier attempt may have been.
+            if (stored := self.get(key)) is not None and stored.content == content:
+                return stored.etag
+            raise self._unavailable(error) from error
 
     def delete(self, key: str) -> None:
         def delete(client: Any) -> None:
             client.delete_object(Bucket=self._options.bucket, Key=self._prefix + key)
 
-        self._find(delete)
+        self._find("delete", delete)
 
     def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
         token: dict[str, str] = {}
@@ -132,7 +161,7 @@ class S3Store:
             token = {"StartAfter": self._prefix + after}
         folder = self._prefix + prefix[: prefix.rfind("/") + 1]
         while True:
-            page = self._call(partial(self._list_page, folder, token))
+            page = self._call_small("list", partial(self._list_page, folder, token))
             objects += (
                 ListedObject(
                     item["Key"][len(self._prefix) :],
@@ -189,19 +218,48 @@ class S3Store:
 
     # --- Requests -------------------------------------------------------------------------------
 
-    def _find(self, operation: Callable[[Any], T]) -> T | None:
+    def _find(self, kind: str, operation: Callable[[Any], T]) -> T | None:
         try:
-            return self._call(operation)
+            return self._call_small(kind, operation)
         except _Missing:
             return None
 
-    def _call(self, operation: Callable[[Any], T], attempts: int = _ATTEMPTS_MAX) -> T:
+    def _call_small(
+        self, kind: str, operation: Callable[[Any], T], attempts: int = _ATTEMPTS_MAX
+    ) -> T:
+        """Like ``_call``, but starts with short timeouts unless the store has been slow."""
+
+        def timed(client: Any) -> T:
+            began = self._clock.monotonic()
+            try:
+                return operation(client)
+            finally:
+                self._took_ms[kind] = (self._clock.monotonic() - began) * 1000
+
+        needed_ms = self._took_ms.get(kind, 0) * _TIMEOUT_MARGIN
+        for timeout_ms in (each for each in OBJECT_EARLY_TIMEOUTS_MS if each >= needed_ms):
+            try:
+                return self._call(timed, 1, timeout_ms)
+            except ObjectStoreUnavailable as error:
+                if _is_timeout(error.__cause__):
+                    continue
+                if attempts == 1:
+                    raise
+                break  # boto3 retries other errors with backoff.
+        return self._call(timed, attempts)
+
+    def _call(
+        self,
+        operation: Callable[[Any], T],
+        attempts: int = _ATTEMPTS_MAX,
+        timeout_ms: int = OBJECT_READ_TIMEOUT_MS,
+    ) -> T:
         try:
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError as error:
             raise ObjectStoreRefused(_NO_LIBRARY) from error
         try:
-            return operation(self._client(attempts))
+            return operation(self._client(attempts, timeout_ms))
         except ClientError as error:
             self._raise_rejected(error, cast(dict[str, Any], error.response))
         except BotoCoreError as error:
@@ -253,14 +311,14 @@ class S3Store:
             f"the bucket {self._options.bucket} can't be reached or responds with errors: {error}"
         )
 
-    def _client(self, attempts: int) -> Any:
+    def _client(self, attempts: int, timeout_ms: int) -> Any:
         with self._lock:  # unlike clients, sessions are not thread-safe
-            client = self._clients.get(attempts)
+            client = self._clients.get(key := (attempts, timeout_ms))
             if client is None:
-                client = self._clients[attempts] = self._make_client(attempts)
+                client = self._clients[key] = self._make_client(*key)
         return client
 
-    def _make_client(self, attempts: int) -> Any:
+    def _make_client(self, attempts: int, timeout_ms: int) -> Any:
         try:
             from botocore.config import Config
 
@@ -270,8 +328,8 @@ class S3Store:
         options = self._options
         # Many stores support only MD5 checksums, which ``_checksum`` adds explicitly.
         config = Config(
-            connect_timeout=OBJECT_CONNECT_TIMEOUT_MS / 1000,
-            read_timeout=OBJECT_READ_TIMEOUT_MS / 1000,
+            connect_timeout=min(timeout_ms, OBJECT_CONNECT_TIMEOUT_MS) / 1000,
+            read_timeout=timeout_ms / 1000,
             retries={"mode": "standard", "total_max_attempts": attempts},
             max_pool_connections=SNAPSHOT_TRANSFERS_MAX + 2,
             request_checksum_calculation="when_required",
@@ -288,6 +346,12 @@ class S3Store:
         from boto3.session import Session  # type: ignore[import-untyped]
 
         return Session(profile_name=self._options.profile, region_name=self._options.region)
+
+
+def _is_timeout(error: BaseException | None) -> bool:
+    from botocore.exceptions import ConnectTimeoutError, ReadTimeoutError
+
+    return isinstance(error, ConnectTimeoutError | ReadTimeoutError)
 
 
 def _credentials_in_files(session: Any) -> _Credentials | None:
