@@ -362,6 +362,7 @@ METRICS: tuple[Metric, ...] = (
     *metrics_of(_PORTS),
     *metrics_of(node_metrics.SNAPSHOTS),
     *metrics_of(node_metrics.BACKUP),
+    *metrics_of(node_metrics.PERIODIC),
     *metrics_of(HOOKS),
     *metrics_of(HANDLERS),
     *metrics_of(_WORKERS),
@@ -388,6 +389,8 @@ def collect(node: NodeStatistics) -> Iterator[Sample]:
         yield from sample_rows(node_metrics.SNAPSHOTS, node.snapshots)
         if node.snapshots.backup is not None:
             yield from sample_rows(node_metrics.BACKUP, node.snapshots.backup)
+        if node.snapshots.periodic is not None:
+            yield from sample_rows(node_metrics.PERIODIC, node.snapshots.periodic)
     yield from sample_rows(HOOKS, node.webhooks)
     yield from sample_rows(HANDLERS, node)
     yield from sample_rows(_WORKERS, node)

@@ -8,7 +8,7 @@ from perdure.admin.metrics.listener_statistics import Listener, ListenerStatisti
 from perdure.admin.metrics.metric_types import Row, counter, gauge
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.node.runtime.base import PartitionStatistics
-from perdure.node.snapshots.status import BackupStatistics, SnapshotStatistics
+from perdure.node.snapshots.status import BackupStatistics, PeriodicStatistics, SnapshotStatistics
 
 NODE: tuple[Row[NodeStatistics], ...] = (
     # --- Restate-compatible metrics -------------------------------------------------------------
@@ -561,6 +561,23 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
         "perdure_snapshots_stored_bytes",
         "Total size of the retained snapshots. Shared data is counted once per snapshot.",
         lambda s: s.stored_bytes,
+    ),
+)
+
+# Present only without continuous backup.
+PERIODIC: tuple[Row[PeriodicStatistics], ...] = (
+    gauge(
+        "perdure_snapshots_set_lag_seconds",
+        "Age of the oldest change that the newest snapshot set lacks, or 0 if there is none. Other "
+        "nodes' sets and changes to metadata take up to a minute to show. Present only without "
+        "continuous backup.",
+        lambda s: s.lag_ms / 1000,
+    ),
+    gauge(
+        "perdure_snapshots_interval_seconds",
+        "The configured time between snapshot sets, or 0 for never. Present only without "
+        "continuous backup.",
+        lambda s: (s.interval_ms or 0) / 1000,
     ),
 )
 

@@ -40,9 +40,8 @@ The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
 - `perdure_invoker_held_back` and `perdure_invoker_queued` grow when services receive more calls
   than they can process.
 - `restate_invoker_invocation_tasks_total{{status="failed"}}` shows which services are failing.
-- If you use snapshots, `perdure_snapshots_is_sound` must be 1. The age of the newest snapshot set,
-  `time() - max(perdure_snapshots_newest_timestamp_seconds)`, should stay close to
-  `snapshots.interval` unless the cluster is idle. With continuous backup, watch
+- If you use snapshots, `perdure_snapshots_is_sound` must be 1. `perdure_snapshots_set_lag_seconds`
+  should barely exceed `snapshots.interval`. With continuous backup, watch
   `perdure_snapshots_backup_lag_seconds` instead, which should stay within a few seconds.
 """
 _SECTIONS = (

@@ -152,12 +152,13 @@ groups:
           summary: "the backup of {{ $labels.node_name }} is {{ $value | humanizeDuration }} behind"
           description: "Newer changes exist only on the node's disk. `perdure doctor` shows the cause."
       - alert: PerdureSnapshotsOld
-        expr: time() - max by (cluster_name) (perdure_snapshots_newest_timestamp_seconds) > 6 * 3600 unless on (cluster_name) perdure_snapshots_backup_lag_seconds
-        for: 30m
+        # Three intervals, or six hours if sets aren't taken periodically.
+        expr: max by (cluster_name) (perdure_snapshots_set_lag_seconds) > max by (cluster_name) (3 * perdure_snapshots_interval_seconds > 0 or perdure_snapshots_interval_seconds + 6 * 3600)
+        for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "the newest snapshots of {{ $labels.cluster_name }} are {{ $value | humanizeDuration }} old"
-          description: "A restore would lose all changes since then. This is normal if the cluster is idle. Otherwise, look for snapshots.failed in the logs."
+          summary: "the newest snapshots of {{ $labels.cluster_name }} are {{ $value | humanizeDuration }} behind"
+          description: "A restore would lose the changes of that period. Look for snapshots.failed in the logs."
   - name: perdure-cluster
     rules:
       - alert: PerdureClusterCritical

@@ -52,8 +52,9 @@ from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
+from perdure.node.snapshots.set_lag import SetLag
 from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
-from perdure.node.snapshots.status import SnapshotStatistics
+from perdure.node.snapshots.status import PeriodicStatistics, SnapshotStatistics
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
 if TYPE_CHECKING:  # Only clusters load this module.
@@ -70,6 +71,8 @@ SNAPSHOT_FIRST_MS = 3_000
 SNAPSHOT_ALONE_FACTOR = 2
 # How often a node checks for sets that other nodes have taken.
 SNAPSHOT_SETS_READ_MS = 60_000
+# How often a node looks for changed registers, which count towards its lag.
+SNAPSHOT_REGISTERS_READ_MS = 60_000
 # How long a requested set waits for one that another node is taking.
 SNAPSHOT_BUSY_WAIT_MS = 15_000
 # How long a repair waits for a record in each partition, which may have no leader.
@@ -153,6 +156,8 @@ class SnapshotScheduler:
         self._is_collection_due = self._is_pruning_due = False
         self._checked_at = self._started_at  # when the newest set's objects were last checked
         self._damage: str | None = None  # what the backup lacks, until a set passes its check
+        self._lag = SetLag(ports.clock.now_ms())
+        self._registers_compared_at = self._started_at
         self._is_sound: bool | None = None
         self._fault: str | None = None
         self._failures = 0
@@ -170,6 +175,7 @@ class SnapshotScheduler:
         while True:
             pause_ms = SNAPSHOT_CHECK_MS
             try:
+                await self._observe_lag()
                 await self._take_due()
                 if self._is_pruning_due:
                     await self._prune_increments()
@@ -322,6 +328,7 @@ class SnapshotScheduler:
             stored_bytes=sum(item.size for item in retained),
             archived={partition: self.archived_lsn(partition) or 0 for partition in known},
             backup=backup.statistics() if backup is not None and backup.is_active else None,
+            periodic=self._measure_lag(),
         )
 
     @property
@@ -470,6 +477,32 @@ class SnapshotScheduler:
 
     def _age_ms(self, since: float) -> int:
         return int((self._ports.clock.monotonic() - since) * 1000)
+
+    # --- Lag ------------------------------------------------------------------------------------
+
+    def _measure_lag(self) -> PeriodicStatistics | None:
+        ports = self._ports
+        if ports.backup is not None and ports.backup.is_active:
+            return None
+        if ports.coordinator is not None:
+            lsns = ports.coordinator.applied()
+        else:  # As in ``_is_due``, this process's leader announcement isn't a change.
+            applied = {int(each.partition): each.store.applied_lsn for each in ports.processors()}
+            lsns = {p: lsn - (lsn == self._applied_at_start.get(p)) for p, lsn in applied.items()}
+        newest = self._newest if self._damage is None else None
+        lag_ms = self._lag.measure(newest, lsns, ports.clock.now_ms())
+        return PeriodicStatistics(lag_ms=lag_ms, interval_ms=self._policy.interval_ms)
+
+    async def _observe_lag(self) -> None:
+        """Looks for changes, so that the lag doesn't include the idle time before them."""
+        ports, newest = self._ports, self._newest
+        if self._measure_lag() is None or newest is None:
+            return
+        if self._age_ms(self._registers_compared_at) >= SNAPSHOT_REGISTERS_READ_MS:
+            self._registers_compared_at, now_ms = ports.clock.monotonic(), ports.clock.now_ms()
+            with suppress(PerdureError):  # A metadata outage has its own alert.
+                current = registers_to_save(await ports.read_registers())
+                self._lag.compare_registers(newest, current, now_ms)
 
     # --- The destination ------------------------------------------------------------------------
 

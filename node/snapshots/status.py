@@ -21,6 +21,14 @@ class BackupStatistics(msgspec.Struct, frozen=True, kw_only=True):
     failure: str | None
 
 
+class PeriodicStatistics(msgspec.Struct, frozen=True, kw_only=True):
+    """The status of a backup that consists only of sets."""
+
+    # The age of the oldest change that the newest set lacks, or 0 if there is none.
+    lag_ms: int
+    interval_ms: int | None
+
+
 class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a node's snapshots."""
 
@@ -39,3 +47,5 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     archived: dict[int, int]
     # None unless continuous backup is active.
     backup: BackupStatistics | None = None
+    # None while continuous backup is active.
+    periodic: PeriodicStatistics | None = None

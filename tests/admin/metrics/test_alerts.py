@@ -31,7 +31,7 @@ _OF_CLUSTER = {
     "perdure_cluster_partitions_without_leader",
     "perdure_cluster_problems",
     "perdure_log_verified_timestamp_seconds",
-    "perdure_snapshots_newest_timestamp_seconds",
+    "perdure_snapshots_set_lag_seconds",
 }
 
 

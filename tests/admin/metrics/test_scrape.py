@@ -18,6 +18,7 @@ from tests.support.polling import until
 from perdure.admin.metrics import cluster_metrics, maintenance_metrics, source_metrics
 from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
 from perdure.admin.metrics.metric_types import Kind, metrics_of
+from perdure.admin.metrics.node_metrics import PERIODIC
 from perdure.storage.kv_store import LmdbStore
 
 # Metrics of existing dashboards that apply here. The others are about Kafka, RocksDB and gossip.
@@ -65,6 +66,7 @@ TASKS = "restate_invoker_invocation_tasks_total"
 _OF_SEVERAL = (
     *set(cluster_metrics.METRICS) - set(metrics_of(cluster_metrics.PROBLEMS)),
     *maintenance_metrics.METRICS,
+    *metrics_of(PERIODIC),
     *metrics_of(POOLS),
     *metrics_of(HOOKS),
     *metrics_of(HANDLERS),
