@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from itertools import pairwise
 
+from perdure.core.errors import ObjectStoreRefused, SnapshotDamaged
 from perdure.core.failpoint import failpoint
 from perdure.core.structured_logging import logger
 from perdure.node.snapshots.erasure_history import Exposure, find_exposure
@@ -22,27 +23,25 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
-from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
-from perdure.node.snapshots.increment_pruning import (
-    delete_increments,
-    find_unreachable,
-    list_increments,
+from perdure.node.snapshots.increment_format import LOG_PREFIX
+from perdure.node.snapshots.listings import add_sets, packs_of, select_keys
+from perdure.node.snapshots.pins import read_pins
+from perdure.node.snapshots.retention import (
+    AbandonedFolder,
+    ErasedGeneration,
+    ExpiredGeneration,
+    Listing,
+    Sweep,
+    plan_deletions,
 )
-from perdure.node.snapshots.pins import read_pinned_keys, read_pins
-from perdure.node.snapshots.snapshot_files import list_sets
-from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin
+from perdure.node.snapshots.snapshot_files import list_sets, read_manifest
+from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin, manifest_key
 from perdure.storage.object_store import ObjectStore
 
 log = logger("snapshots")
 
-# How long a generation is retained after the next one has started.
-GENERATION_RETENTION_MS = 7 * 24 * 3_600_000
-
-
-# The first generation shares the destination with whatever else is stored there.
-_SNAPSHOT_KEY = re.compile(r"sets/[^/]+\.json|p/\d+/(latest\.json|s/.+|packs/.+)")
 _PREFIXES = (SETS_PREFIX, "p/", LOG_PREFIX)
-_FOLDER = re.compile(FOLDERS_PREFIX + r"[0-9a-f]{32}-\d+/")
+_FOLDER = re.compile(FOLDERS_PREFIX + r"([0-9a-f]{32})-\d+/")
 
 
 def prune_expired(own: OwnGeneration, now_ms: int) -> None:
@@ -50,13 +49,15 @@ def prune_expired(own: OwnGeneration, now_ms: int) -> None:
 
     Manually pinned sets are kept. Nothing is deleted until ``own`` contains a snapshot set.
     """
-    if own.find().number == 1 or not _has_set(own):
+    if own.find().number == 1:
         return
     own.check_newest()
-    generations = _up_to(own)
-    for successor, generation in pairwise(generations):
-        if now_ms - successor.created_ms >= GENERATION_RETENTION_MS:
-            delete_generation(own.destination, generation.folder)
+    has_set = _has_set(own)
+    for successor, generation in pairwise(_up_to(own)):
+        sweep = ExpiredGeneration(
+            replaced_ms=successor.created_ms, now_ms=now_ms, has_newer_set=has_set
+        )
+        _sweep_folder(own.destination, generation.folder, generation.fingerprint, sweep)
 
 
 def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
@@ -70,25 +71,17 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     """
     own.check_newest()
     destination = own.destination
-    older: list[Generation] = []
-    for generation, exposure in _read_exposure(own, lsns):
-        if exposure is Exposure.EXPOSED:
-            older.append(generation)
-        elif exposure is Exposure.SCRUBBED:
-            _delete_stray_increments(destination, generation)
-        elif exposure is Exposure.UNKNOWN:
-            reason = f"an erasure can't be traced to generation {generation.number}"
-            log.warning("snapshots.generation.retained", reason=reason)
     # An abandoned split leaves a folder that never became a generation.
     listed = (_FOLDER.match(item.key) for item in destination.list(FOLDERS_PREFIX))
-    unused = {match[0] for match in listed if match}
-    unused -= {generation.folder for generation in read_generations(destination)}
-    folders = [*sorted(unused), *(generation.folder for generation in older)]
-    folders = [each for each in folders if _snapshot_keys(open_folder(destination, each))]
-    if folders and not _has_set(own):
-        return False
-    is_gone = [delete_generation(destination, folder) for folder in folders]
-    return all(is_gone)
+    folders = {match[0]: (match[1], Exposure.EXPOSED) for match in listed if match}
+    for generation in _read_all(own):
+        folders.pop(generation.folder, None)
+    folders |= {g.folder: (g.fingerprint, exposure) for g, exposure in _read_exposure(own, lsns)}
+    has_set, is_gone = bool(folders) and _has_set(own), True
+    for folder, (fingerprint, exposure) in folders.items():
+        sweep = ErasedGeneration(exposure=exposure, has_newer_set=has_set)
+        is_gone &= _sweep_folder(destination, folder, fingerprint, sweep)
+    return is_gone
 
 
 def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
@@ -106,50 +99,67 @@ def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
     ]
 
 
-def delete_generation(destination: ObjectStore, folder: str) -> bool:
-    """Deletes a generation's sets, snapshots and increments, except for manually pinned sets.
+def delete_abandoned(destination: ObjectStore, folder: str, fingerprint: str) -> bool:
+    """Deletes the remains of a cancelled split. Returns True if nothing is left to delete."""
+    return _sweep_folder(destination, folder, fingerprint, AbandonedFolder())
 
-    Returns True if nothing is left to delete. ``cluster.json`` is kept, so that a cluster running
-    an earlier release can't claim the folder.
+
+def _sweep_folder(destination: ObjectStore, folder: str, fingerprint: str, sweep: Sweep) -> bool:
+    """Deletes what a sweep selects in a folder. Returns True if nothing is left to delete.
+
+    ``cluster.json`` is kept, so that a cluster running an earlier release can't claim the folder.
     """
     store = open_folder(destination, folder)
-    count = 0
-    # Delete the sets first. None can be pinned after that, so the later passes see every pin.
-    for prefix in _PREFIXES:
-        for key in _snapshot_keys(store, prefix):
-            store.delete(key)
-            count += 1
-            failpoint("generation.object.deleted")
-    if count:
+    listing = _read_listing(store, fingerprint, *_PREFIXES)
+    if select_keys(listing, sweep):
+        count = 0
+        # Delete the sets first. None can be pinned after that, so the later passes see every pin.
+        for prefix in _PREFIXES:
+            for key in plan_deletions(_read_listing(store, fingerprint, prefix), sweep).keys:
+                store.delete(key)
+                count += 1
+                failpoint("generation.object.deleted")
         log.info("snapshots.generation.deleted", folder=folder or "/", objects=count)
-    return not _snapshot_keys(store)
+        listing = _read_listing(store, fingerprint, *_PREFIXES)
+    plan = plan_deletions(listing, sweep)
+    return not (plan.keys or plan.is_waiting)
 
 
-def _delete_stray_increments(destination: ObjectStore, generation: Generation) -> None:
-    """Deletes the increments that follow no set, which a crash may have left behind.
+def _read_listing(store: ObjectStore, fingerprint: str, *prefixes: str) -> Listing:
+    """Lists the objects under ``prefixes``, then reads the sets and what manual pins need."""
+    objects = [item for prefix in prefixes for item in store.list(prefix)]
+    if not objects:
+        return Listing()
+    pins = read_pins(store, fingerprint)
+    packs: dict[str, frozenset[str] | None] = {}
+    for member in (member for pin in pins if pin.kind == "manual" for member in pin.members):
+        partition, snapshot = member.partition, member.snapshot
+        key = manifest_key(partition, snapshot.lsn, snapshot.id)
+        try:
+            packs[key] = packs_of(read_manifest(store, partition, snapshot, fingerprint))
+        except (SnapshotDamaged, ObjectStoreRefused):
+            packs[key] = None
+    return add_sets(store, fingerprint, Listing(objects=objects, pins=pins, packs=packs))
 
-    They may predate an erasure, and no restore can use them.
+
+def _read_all(own: OwnGeneration) -> list[Generation]:
+    """Returns all generations, newest first.
+
+    Raises:
+        SnapshotDamaged: A document is missing, so the cluster's own folder would seem abandoned.
     """
-    store = open_folder(destination, generation.folder)
-    sets = list_sets(store, generation.fingerprint)
-    delete_increments(store, find_unreachable(list_increments(store), sets))
-
-
-def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
-    """Lists the object keys of sets, snapshots and increments, excluding manually pinned sets.
-
-    If ``prefixes`` are given, only keys under those prefixes are listed.
-    """
-    listed = (item.key for each in prefixes or _PREFIXES for item in store.list(each))
-    keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key) or parse_increment_key(key)]
-    pinned = read_pinned_keys(store)
-    return [key for key in keys if key not in pinned]
+    number, generations = own.find().number, read_generations(own.destination)
+    if number > max(1, len(generations)):
+        raise SnapshotDamaged(
+            f"generation {number} can't be found: a file in generations/ is missing"
+        )
+    return generations
 
 
 def _up_to(own: OwnGeneration) -> list[Generation]:
     """Returns the cluster's generation and all earlier ones, newest first."""
     number = own.find().number
-    return [each for each in read_generations(own.destination) if each.number <= number]
+    return [each for each in _read_all(own) if each.number <= number]
 
 
 def _has_set(own: OwnGeneration) -> bool:

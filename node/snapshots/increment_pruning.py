@@ -3,12 +3,19 @@
 Functions that access the store do blocking I/O and are idempotent.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from perdure.node.snapshots.generations import OwnGeneration
-from perdure.node.snapshots.increment_format import LOG_PREFIX, increment_key, parse_increment_key
+from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
+from perdure.node.snapshots.listings import add_sets, select_keys
+from perdure.node.snapshots.retention import (
+    Listing,
+    OldIncrements,
+    find_unreachable,
+    plan_deletions,
+)
 from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
-from perdure.storage.object_store import ObjectStore
+from perdure.storage.object_store import ListedObject, ObjectStore
 
 # How many increments are deleted after each check for a later generation.
 INCREMENTS_DELETED_MAX = 32
@@ -19,16 +26,18 @@ def list_increments(store: ObjectStore) -> list[ChainPosition]:
     return sorted(filter(None, (parse_increment_key(each.key) for each in store.list(LOG_PREFIX))))
 
 
-def find_unreachable(
-    positions: Iterable[ChainPosition], sets: Iterable[SnapshotSet]
-) -> list[ChainPosition]:
-    """Returns the increments that follow none of the sets."""
-    starts = [document.log for document in sets if document.log is not None]
-    return [
-        position
-        for position in positions
-        if not any(start.chain == position.chain and start <= position for start in starts)
-    ]
+def find_old_increments(
+    store: ObjectStore, stored: Sequence[ListedObject], recent: Sequence[SnapshotSet]
+) -> list[str]:
+    """Returns the keys in ``stored`` that follow no recent set.
+
+    This process must have saved the first set in ``recent``, which is the newest.
+    """
+    sweep = OldIncrements(oldest=recent[-1].name, last_saved=recent[0].name)
+    listing = Listing(objects=stored, sets=recent)
+    if not plan_deletions(listing, sweep).keys:
+        return []
+    return select_keys(add_sets(store, recent[0].fingerprint, listing), sweep)
 
 
 def has_erased_data(
@@ -42,13 +51,13 @@ def has_erased_data(
     return bool(find_unreachable(positions, clean))
 
 
-def delete_increments(store: ObjectStore, positions: list[ChainPosition]) -> None:
-    """Deletes increments, and removes them from ``positions`` so that a retry skips them."""
-    while positions:
+def delete_increments(store: ObjectStore, keys: list[str]) -> None:
+    """Deletes increments, and removes them from ``keys`` so that a retry skips them."""
+    while keys:
         target = store
         if isinstance(store, OwnGeneration):
             store.check_newest()
             target = store.open()
-        for position in positions[:INCREMENTS_DELETED_MAX]:
-            target.delete(increment_key(position))
-            del positions[0]
+        for key in keys[:INCREMENTS_DELETED_MAX]:
+            target.delete(key)
+            del keys[0]

@@ -5,10 +5,9 @@ That guarantee depends on the order of the object store requests in this module 
 in DESIGN.md). These functions do blocking I/O.
 """
 
-from collections.abc import Generator
-from contextlib import contextmanager
-
 from perdure.core.errors import ObjectStoreRefused
+from perdure.node.snapshots.listings import packs_of, select_keys
+from perdure.node.snapshots.retention import Listing, UnusedPacks, plan_deletions
 from perdure.node.snapshots.snapshot_files import (
     list_sets,
     list_snapshot_objects,
@@ -18,11 +17,8 @@ from perdure.node.snapshots.snapshot_files import (
 from perdure.node.snapshots.snapshot_format import (
     Manifest,
     decode,
-    lsn_of,
     manifest_key,
-    pack_key,
     packs_prefix,
-    parse_pack_key,
     parse_snapshot_key,
 )
 from perdure.storage.object_store import ObjectStore
@@ -38,45 +34,25 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
     latest = read_latest(store, partition, fingerprint) if listed else None
     if latest is None:
         return []
-    # Newer packs may belong to an upload that is still going to be published.
-    unused = {
-        item.key
-        for item in listed
-        if (origin := parse_pack_key(item.key)) is not None and origin[0] <= latest.newest_lsn
-    }
-
-    def keep(manifest: Manifest) -> None:
-        unused.difference_update(pack_key(partition, pack.name) for pack in manifest.packs)
-
+    packs: dict[str, frozenset[str] | None] = {}
     for retained in latest.retained:
-        if not unused:
-            return []
-        with _keeping_older_if_refused(unused, retained.lsn):
-            keep(read_manifest(store, partition, retained, fingerprint))
-    others = _existing_snapshots(store, partition, fingerprint) if unused else set()
+        key = manifest_key(partition, retained.lsn, retained.id)
+        try:
+            packs[key] = packs_of(read_manifest(store, partition, retained, fingerprint))
+        except ObjectStoreRefused:  # Its key is gone, which must not block pruning forever.
+            packs[key] = None
+        listing = Listing(objects=listed, latest=latest, packs=packs)
+        if not plan_deletions(listing, UnusedPacks()).keys:  # More manifests can't change that.
+            return select_keys(listing, UnusedPacks())
+    others = _existing_snapshots(store, partition, fingerprint)
     for lsn, id in sorted(others - {(item.lsn, item.id) for item in latest.retained}):
         key = manifest_key(partition, lsn, id)
-        with _keeping_older_if_refused(unused, lsn):
+        try:
             if (stored := store.get(key)) is not None:
-                keep(decode(stored.content, Manifest, key))
-    return sorted(unused)
-
-
-@contextmanager
-def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
-    """Lets pruning continue safely when a snapshot's manifest can't be decrypted.
-
-    Reading a manifest raises ``ObjectStoreRefused`` if the encryption key is gone. This context
-    manager suppresses the error. The snapshot might use any pack up to ``lsn``, so those packs are
-    removed from ``unused``.
-
-    Failing instead could block pruning indefinitely, because a snapshot may never be deleted if it
-    is pinned or its partition is idle.
-    """
-    try:
-        yield
-    except ObjectStoreRefused:
-        unused -= {key for key in unused if lsn_of(key) <= lsn}
+                packs[key] = packs_of(decode(stored.content, Manifest, key))
+        except ObjectStoreRefused:
+            packs[key] = None
+    return select_keys(Listing(objects=listed, latest=latest, packs=packs), UnusedPacks())
 
 
 def _existing_snapshots(

@@ -16,9 +16,11 @@ from perdure.core.structured_logging import logger
 from perdure.node.snapshots import pins
 from perdure.node.snapshots.generation_pruning import read_erased_pins
 from perdure.node.snapshots.generations import OwnGeneration, open_folder, read_generations
+from perdure.node.snapshots.listings import select_keys
 from perdure.node.snapshots.repository import SnapshotRepository
+from perdure.node.snapshots.retention import ErasedPins, LapsedPins, Listing, Sweep
 from perdure.node.snapshots.snapshot_files import list_sets, read_latest
-from perdure.node.snapshots.snapshot_format import Pin, SnapshotSet
+from perdure.node.snapshots.snapshot_format import Pin, SnapshotSet, pin_key
 from perdure.storage.object_store import ObjectStore
 
 log = logger("snapshots")
@@ -77,7 +79,7 @@ class PinKeeper:
 
     def is_outdated(self, recent: Sequence[SnapshotSet]) -> bool:
         """Returns whether any automatic pin needs to be added or removed."""
-        return bool(self._wanted(recent) or pins.lapsed_pins(self.known, self._clock.now_ms()))
+        return bool(self._wanted(recent) or self._select(LapsedPins(self._clock.now_ms())))
 
     async def update(self, recent: Sequence[SnapshotSet]) -> None:
         """Reloads the pins, and brings the automatic ones up to date.
@@ -88,7 +90,7 @@ class PinKeeper:
         await self._read()
         for document in self._wanted(recent):
             await self._pin_for_upgrade(document)
-        for pin in pins.lapsed_pins(self.known, self._clock.now_ms()):
+        for pin in self._select(LapsedPins(self._clock.now_ms())):
             await self._remove(pin, "lapsed")
         for pin in self.known:
             await self._repository.call(partial(pins.repair_set, pin=pin))
@@ -98,9 +100,9 @@ class PinKeeper:
 
         ``lsns`` maps each partition to the LSN before which data was erased.
         """
-        for pin in await self._read():
-            if pin.kind == "upgrade" and pins.holds_erased_data(pin, lsns):
-                await self._remove(pin, "erasure")
+        await self._read()
+        for pin in self._select(ErasedPins(lsns)):
+            await self._remove(pin, "erasure")
 
     async def holding_erased(self, lsns: Mapping[int, int]) -> list[str]:
         """Returns the names of manually pinned sets that may contain erased data.
@@ -133,6 +135,10 @@ class PinKeeper:
             )
 
         return await self._repository.call(is_clean)
+
+    def _select(self, sweep: Sweep) -> list[Pin]:
+        keys = select_keys(Listing(pins=self.known), sweep)
+        return [pin for pin in self.known if pin_key(pin.name, pin.kind) in keys]
 
     def _wanted(self, recent: Sequence[SnapshotSet]) -> list[SnapshotSet]:
         wanted = pins.sets_to_pin(recent, self._repository.owner.software)

@@ -13,7 +13,7 @@ import msgspec
 from perdure.core.errors import SnapshotDamaged, SnapshotNotFound
 from perdure.core.failpoint import failpoint
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
-from perdure.node.snapshots.snapshot_files import read_manifest, read_owner, read_set
+from perdure.node.snapshots.snapshot_files import read_manifest, read_set
 from perdure.node.snapshots.snapshot_format import (
     PIN_KINDS,
     PINS_PREFIX,
@@ -25,12 +25,10 @@ from perdure.node.snapshots.snapshot_format import (
     decode,
     encode,
     lsn_of,
-    manifest_key,
     pack_key,
     parse_set_key,
     pin_key,
     set_key,
-    snapshot_prefix,
 )
 from perdure.storage.object_store import ABSENT, ConditionFailed, Match, ObjectStore
 
@@ -198,22 +196,6 @@ def read_oldest_lsn(
     """
     packs = read_manifest(store, partition, snapshot, fingerprint).packs
     return min([snapshot.lsn, *(lsn_of(pack_key(partition, pack.name)) for pack in packs)])
-
-
-def read_pinned_keys(store: ObjectStore) -> set[str]:
-    """Returns the keys of all objects protected by a generation's manual pins."""
-    keys, owner = set[str](), read_owner(store)
-    for pin in read_pins(store, owner.fingerprint) if owner is not None else ():
-        if pin.kind != "manual":
-            continue
-        keys |= {pin_key(pin.name, pin.kind), set_key(pin.name)}
-        for member in pin.members:
-            partition, snapshot = member.partition, member.snapshot
-            manifest = read_manifest(store, partition, snapshot, pin.fingerprint)
-            place = partition, snapshot.lsn, snapshot.id
-            keys |= {manifest_key(*place), *(o.key for o in store.list(snapshot_prefix(*place)))}
-            keys |= {pack_key(partition, pack.name) for pack in manifest.packs}
-    return keys
 
 
 def _read_pin(store: ObjectStore, key: str, fingerprint: str) -> Pin | None:

@@ -6,8 +6,7 @@ the file lists either the new snapshot or one at least as recent (invariant I-25
 response, the file is read again, because the write may have succeeded.
 """
 
-from collections.abc import Iterable, Sequence
-from itertools import pairwise
+from collections.abc import Iterable
 
 import msgspec
 
@@ -245,15 +244,6 @@ def series_of(policy: SnapshotPolicy, newest: SnapshotSet | None, now_ms: int) -
     if since_ms is None or (interval_ms is not None and now_ms - since_ms >= interval_ms):
         return now_ms
     return since_ms
-
-
-def find_replaced(sets: Sequence[SnapshotSet]) -> list[SnapshotSet]:
-    """Returns the sets that have a successor in their series. ``sets`` is sorted newest first."""
-    return [
-        older
-        for newer, older in pairwise(sets)
-        if older.series_ms is not None and older.series_ms == newer.series_ms
-    ]
 
 
 def find_orphans(

@@ -6,8 +6,7 @@ during an upload, the unpublished objects are garbage-collected later.
 """
 
 import asyncio
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TypeVar
@@ -33,6 +32,7 @@ from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.erasure_records import record_erasure
 from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
 from perdure.node.snapshots.generations import OwnGeneration
+from perdure.node.snapshots.listings import add_sets, select_keys
 from perdure.node.snapshots.pack_pruning import find_unused_packs
 from perdure.node.snapshots.policy import (
     GaveUp,
@@ -43,7 +43,15 @@ from perdure.node.snapshots.policy import (
     Read,
     Superseded,
     Write,
-    find_orphans,
+)
+from perdure.node.snapshots.retention import (
+    ErasedSnapshots,
+    EvictedSnapshots,
+    Listing,
+    OldSets,
+    OrphanedSnapshots,
+    Sweep,
+    plan_deletions,
 )
 from perdure.node.snapshots.row_chunks import ChunkSizes, Packer, reusable_packs
 from perdure.node.snapshots.snapshot_files import (
@@ -70,15 +78,19 @@ from perdure.node.snapshots.snapshot_format import (
     Latest,
     Manifest,
     Pack,
+    Pin,
     Retained,
+    SetMember,
     SnapshotSet,
     chunk_key,
     encode,
     latest_key,
     lsn_of,
+    manifest_key,
     pack_key,
     pack_name,
     packs_prefix,
+    parse_snapshot_key,
     set_key,
 )
 from perdure.node.snapshots.store_self_test import StoreSelfTest
@@ -232,14 +244,26 @@ class SnapshotRepository:
 
         ``pinned`` holds the ids of snapshots that belong to sets and must be retained.
         """
-        store = self._ports.store
-        listed = await self._retry(partial(list_snapshot_objects, store, partition))
-        latest = await self.latest(partition)
-        orphans = find_orphans(listed, latest, self._ports.clock.now_ms(), pinned)
-        for lsn, id in orphans:
-            await self._retry(partial(delete_snapshot, store, partition, lsn, id))
-        await self.prune_packs(partition)
-        return len(orphans)
+        return await self._sweep_partition(
+            partition, OrphanedSnapshots(self._ports.clock.now_ms(), pinned)
+        )
+
+    async def delete_evicted(self, evicted: Sequence[SetMember]) -> None:
+        """Deletes snapshots that have left ``latest.json``, unless a set may need them."""
+        keys = select_keys(await self._add_sets(Listing()), EvictedSnapshots(evicted))
+        for member in evicted:
+            if manifest_key(member.partition, member.snapshot.lsn, member.snapshot.id) in keys:
+                await self.delete(member.partition, member.snapshot)
+
+    async def find_old_sets(
+        self, sets: Sequence[SnapshotSet], pins: Sequence[Pin], sweep: OldSets
+    ) -> list[SnapshotSet]:
+        """Returns those of ``sets`` that may be deleted, oldest first."""
+        listing = Listing(sets=sets, pins=pins)
+        if plan_deletions(listing, sweep).keys:  # Check that their successors still exist.
+            listing = Listing(sets=sets, pins=pins, lost=(await self._add_sets(listing)).lost)
+        by_key = {set_key(document.name): document for document in sets}
+        return [by_key[key] for key in select_keys(listing, sweep)]
 
     async def delete_before(self, partition: int, lsn: int) -> bool:
         """Tries to delete a partition's objects from before ``lsn``. Returns True if none remains.
@@ -252,15 +276,7 @@ class SnapshotRepository:
         has_older = partial(has_objects_before, store, partition, lsn)
         if not await self._retry(has_older):
             return True
-        listed = await self._retry(partial(list_snapshot_objects, store, partition))
-        latest = await self.latest(partition)
-        sets = await self.sets()
-        saved = [m.snapshot for each in sets for m in each.members if m.partition == partition]
-        pinned = frozenset(each.id for each in saved)
-        for orphan_lsn, id in find_orphans(listed, latest, sys.maxsize, pinned):
-            if any(orphan_lsn <= each.lsn for each in saved):
-                await self._retry(partial(delete_snapshot, store, partition, orphan_lsn, id))
-        await self.prune_packs(partition)
+        await self._sweep_partition(partition, ErasedSnapshots())
         return not await self._retry(has_older)
 
     async def delete_erased_generations(self, lsns: Mapping[int, int]) -> bool:
@@ -349,6 +365,25 @@ class SnapshotRepository:
         await self._retry(partial(self._ports.store.delete, set_key(document.name)))
 
     # --- Steps ----------------------------------------------------------------------------------
+
+    async def _sweep_partition(self, partition: int, sweep: Sweep) -> int:
+        """Deletes the selected snapshots and then unused packs. Returns the number of snapshots."""
+        store = self._ports.store
+        listed = await self._retry(partial(list_snapshot_objects, store, partition))
+        listing = Listing(objects=listed, latest=await self.latest(partition))
+        # Sets can only spare orphans, so they needn't be read if there are none.
+        if isinstance(sweep, ErasedSnapshots) or plan_deletions(listing, sweep).keys:
+            listing = await self._add_sets(listing)
+        keys = select_keys(listing, sweep)
+        for lsn, id in filter(None, map(parse_snapshot_key, keys)):
+            await self._retry(partial(delete_snapshot, store, partition, lsn, id))
+        await self.prune_packs(partition)
+        return len(keys)
+
+    async def _add_sets(self, listing: Listing) -> Listing:
+        return await self._retry(
+            partial(add_sets, self._ports.store, self.owner.fingerprint, listing)
+        )
 
     async def _upload_file(self, image: TableImage, id: str) -> Upload:
         """Uploads the whole LMDB file as a format 1 snapshot, which release 0.5.0 can read."""

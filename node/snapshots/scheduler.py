@@ -41,15 +41,17 @@ from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.backup_queue import Cut
 from perdure.node.snapshots.consistent_cut import take_cut
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.increment_format import LOG_PREFIX
 from perdure.node.snapshots.increment_pruning import (
     delete_increments,
-    find_unreachable,
+    find_old_increments,
     has_erased_data,
     list_increments,
 )
 from perdure.node.snapshots.key_rotation import reencrypt_documents
 from perdure.node.snapshots.pin_keeper import PinKeeper
-from perdure.node.snapshots.policy import Progress, SnapshotPolicy, find_replaced, is_due, series_of
+from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due, series_of
+from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
 from perdure.node.snapshots.set_lag import SetLag
@@ -267,7 +269,7 @@ class SnapshotScheduler:
     async def _scrub_own_generation(self, lsns: Mapping[int, int], is_pinned: bool) -> bool:
         """Returns True once this generation has no erased data outside of manual pins."""
         await self.pins.release_erased(lsns)
-        await self._delete_unpinned(self.sets[len(self._recent) :])
+        await self._delete_sets(OldSets(len(self._recent)))
         is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
         if not (is_gone or (is_pinned and await self.pins.are_published_clean(lsns))):
             return False
@@ -576,10 +578,11 @@ class SnapshotScheduler:
         therefore deleted unless this process has saved the newest set itself.
         """
         self._is_pruning_due = False
-        stored = await self._repository.call(list_increments)
+        stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX)))
         if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
-            unused = find_unreachable(stored, self._recent)
-            await self._repository.call(partial(delete_increments, positions=unused))
+            find = partial(find_old_increments, stored=stored, recent=self._recent)
+            unused = await self._repository.call(find)
+            await self._repository.call(partial(delete_increments, keys=unused))
 
     async def _delete_erased_increments(self, lsns: Mapping[int, int]) -> bool:
         """Returns True once no increment from before an erasure is stored or on its way."""
@@ -688,7 +691,7 @@ class SnapshotScheduler:
         await self._check_saved(document, cut)
         if ports.backup is not None and cut is not None:
             ports.backup.on_set_saved(cut)
-        await self._delete_unpinned(find_replaced(self.sets))
+        await self._delete_sets(OldSets())
         took_ms = round((ports.clock.monotonic() - began) * 1000)
         log.info("snapshots.taken", set=document.name, reason=reason, took_ms=took_ms)
         return document
@@ -782,13 +785,12 @@ class SnapshotScheduler:
         if series_ms is not None and self.sets[0].series_ms == series_ms:
             kept += 1  # The new set replaces the newest one instead of the oldest.
         await self.pins.update(self._recent)
-        await self._delete_unpinned(find_replaced(self.sets))
-        await self._delete_unpinned(self.sets[kept:])
+        await self._delete_sets(OldSets(kept))
         return pinned_by(self.sets[:kept])
 
-    async def _delete_unpinned(self, sets: Sequence[SnapshotSet]) -> None:
-        for document in reversed(sets):
-            if pin_of(self.pins.known, document.name) is None:
+    async def _delete_sets(self, sweep: OldSets) -> None:
+        for document in await self._repository.find_old_sets([*self.sets], self.pins.known, sweep):
+            if pin_of(self.pins.known, document.name) is None:  # not pinned in the meantime
                 await self._repository.delete_set(document)
                 self.sets = [each for each in self.sets if each.name != document.name]
 

@@ -192,15 +192,11 @@ class SnapshotWriter:
 
     async def _delete_snapshots(self) -> None:
         now = self.ports.clock.monotonic()
-        named: frozenset[str] | None = None
-        while self._evicted and self._evicted[0][0] <= now:
-            _, partition, evicted = self._evicted[0]
-            if named is None:  # Another node may have saved a set that references the snapshot.
-                named = pinned_by(await self.ports.repository.sets())
-            if evicted.id not in named:
-                await self.ports.repository.delete(partition, evicted)
-                self._unpruned.add(partition)
-            self._evicted.pop(0)
+        due = [SetMember(partition, item) for at, partition, item in self._evicted if at <= now]
+        if due:
+            self._unpruned.update(member.partition for member in due)
+            await self.ports.repository.delete_evicted(due)
+            del self._evicted[: len(due)]
 
     async def _prune_packs(self) -> None:
         now = self.ports.clock.monotonic()

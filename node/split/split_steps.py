@@ -16,7 +16,7 @@ from perdure.core.failpoint import failpoint
 from perdure.node.config.model import Config
 from perdure.node.runtime.scrubber import SCRUB_FILES
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.generation_pruning import delete_generation
+from perdure.node.snapshots.generation_pruning import delete_abandoned
 from perdure.node.snapshots.generations import (
     OwnGeneration,
     folder_of,
@@ -108,7 +108,7 @@ class NodeSplitSteps:
                 f"the destination already has a generation of this cluster with {partitions} "
                 "partitions: choose another snapshots.destination"
             )
-        delete_generation(destination, folder)  # the remains of a cancelled split
+        delete_abandoned(destination, folder, final.fingerprint)
         work_folder = self._folder / COPIES_FOLDER  # emptied at every startup
         work_folder.mkdir(0o700, exist_ok=True)
         target = SplitTarget(

@@ -6,13 +6,9 @@ import pytest
 from msgspec.structs import replace
 from tests.support.snapshot_generations import FIRST, SECOND, THIRD, restored, save_set
 
-from perdure.core.errors import SnapshotForeign
+from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.node.snapshots.erasure_records import record_erasure
-from perdure.node.snapshots.generation_pruning import (
-    GENERATION_RETENTION_MS,
-    prune_erased,
-    prune_expired,
-)
+from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
 from perdure.node.snapshots.generations import (
     OwnGeneration,
     folder_of,
@@ -21,6 +17,7 @@ from perdure.node.snapshots.generations import (
     read_generations,
 )
 from perdure.node.snapshots.increment_format import chain_name, increment_key
+from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
 from perdure.node.snapshots.snapshot_files import put_set
 from perdure.node.snapshots.snapshot_format import ChainPosition, pack_key, pack_name
 from perdure.storage.object_store import DirectoryStore, ObjectStore
@@ -153,6 +150,24 @@ def test_erasure_tells_apart_generations_with_one_fingerprint(destination: Objec
     save_set(third, THIRD, 30)
     assert prune_erased(third, {0: 5})
     assert times(destination) == [30, 10]
+
+
+def test_own_folder_is_not_abandoned_when_its_document_is_lost(destination: ObjectStore) -> None:
+    second = restored(destination, SECOND, save_set(destination, FIRST, 10))
+    save_set(second, SECOND, 20)
+    destination.delete("generations/000002.json")
+    before = list(destination.list(""))
+    with pytest.raises(SnapshotDamaged):
+        prune_erased(second, {0: 15})
+    assert list(destination.list("")) == before
+
+
+def test_restoring_a_foreign_set_does_not_repeat_its_erasure(destination: ObjectStore) -> None:
+    save_set(destination, FIRST, 10)
+    second = restored(destination, SECOND, save_set(open_folder(destination, "other/"), THIRD, 18))
+    save_set(second, SECOND, 20)
+    assert prune_erased(second, {0: 15})
+    assert times(destination) == [20, 10]
 
 
 def test_replaced_cluster_deletes_nothing(destination: ObjectStore) -> None:

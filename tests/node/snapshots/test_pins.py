@@ -12,16 +12,12 @@ from perdure.core.limits import SNAPSHOT_ORPHAN_MS
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import pins
-from perdure.node.snapshots.generation_pruning import (
-    GENERATION_RETENTION_MS,
-    delete_generation,
-    prune_erased,
-    prune_expired,
-)
+from perdure.node.snapshots.generation_pruning import delete_abandoned, prune_erased, prune_expired
 from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
 from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.repository import SnapshotRepository
 from perdure.node.snapshots.restore import verify_set
+from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
 from perdure.node.snapshots.snapshot_files import claim_prefix, list_sets, put_set, read_set
 from perdure.node.snapshots.snapshot_format import (
     PINS_PREFIX,
@@ -294,6 +290,7 @@ def test_older_generation_keeps_only_its_manual_pins() -> None:
         keeper = PinKeeper(
             SnapshotRepository(replace(repository._ports, store=own), owner, 2), harness.life.clock
         )
+        store.delete("cluster.json")  # The pins must be found without it.
         prune_expired(own, GENERATION_RETENTION_MS)
         assert stored(harness) == [pinned.name]
 
@@ -318,7 +315,7 @@ def test_set_that_is_pinned_while_its_generation_is_deleted_stays_complete() -> 
                 pins.save_pin(harness.store, waiting.pop())
 
         harness.bucket.on_change = pin_once
-        assert delete_generation(harness.store, "")
+        assert delete_abandoned(harness.store, "", newest.fingerprint)
         assert stored(harness) == [newest.name]
 
     play(body)

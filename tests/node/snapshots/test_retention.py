@@ -1,0 +1,217 @@
+"""What each sweep deletes from a listing, and what it keeps in doubt."""
+
+import pytest
+from msgspec.structs import asdict, replace
+from tests.node.snapshots.scheduler_harness import SchedulerHarness, ids, play
+
+from perdure.core.limits import SNAPSHOT_ORPHAN_MS
+from perdure.node.snapshots.erasure_history import Exposure
+from perdure.node.snapshots.increment_format import chain_name, increment_key
+from perdure.node.snapshots.retention import (
+    GENERATION_RETENTION_MS,
+    AbandonedFolder,
+    ErasedGeneration,
+    ErasedPins,
+    ErasedSnapshots,
+    EvictedSnapshots,
+    ExpiredGeneration,
+    LapsedPins,
+    Listing,
+    OldIncrements,
+    OldSets,
+    OrphanedSnapshots,
+    Plan,
+    UnusedPacks,
+    plan_deletions,
+)
+from perdure.node.snapshots.snapshot_format import (
+    ChainPosition,
+    Latest,
+    Pin,
+    Retained,
+    SetMember,
+    SnapshotSet,
+    manifest_key,
+    pack_key,
+    pack_name,
+    pin_key,
+    set_key,
+)
+from perdure.storage.object_store import ListedObject
+
+# In these tables, one number serves as an object's LSN, time and position in the chain.
+CHAIN = chain_name(1, 0, 0)
+LATER = SNAPSHOT_ORPHAN_MS + 10
+
+
+def member(n):
+    return SetMember(0, Retained(f"id{n}", n, 1, n, 1, ""))
+
+
+def saved(n, series_ms=None):
+    return SnapshotSet(
+        fingerprint="f",
+        id="a",
+        cluster="c",
+        created_ms=n,
+        software="1",
+        members=(member(n),),
+        registry=b"",
+        log=ChainPosition(CHAIN, n),
+        series_ms=series_ms,
+    )
+
+
+def pin(n, kind="manual"):
+    expires_ms = None if kind == "manual" else 100
+    return Pin(**asdict(saved(n)), kind=kind, expires_ms=expires_ms, oldest_lsns=(n,))
+
+
+def latest(n):
+    return Latest(fingerprint="f", partition=0, version=1, retained=(member(n).snapshot,))
+
+
+def document(n):
+    return set_key(saved(n).name)
+
+
+def pinned(n, kind="manual"):
+    return pin_key(saved(n).name, kind)
+
+
+def manifest(n):
+    return manifest_key(0, n, f"id{n}")
+
+
+def pack(n):
+    return pack_key(0, pack_name(n, f"id{n}", 0))
+
+
+def increment(n):
+    return increment_key(ChainPosition(CHAIN, n))
+
+
+def listed(key_of, *numbers):
+    return [ListedObject(key_of(n), 1, n) for n in numbers]
+
+
+def lost(n):
+    return frozenset({saved(n).name})
+
+
+def erased(exposure, has_newer_set=True):
+    return ErasedGeneration(exposure=exposure, has_newer_set=has_newer_set)
+
+
+SETS = Listing(sets=[saved(3), saved(2), saved(1)])
+SERIES = Listing(sets=[saved(3, 2), saved(2, 2), saved(1)])
+PINS = Listing(pins=[pin(1), pin(2, "upgrade")])
+SNAPSHOTS = Listing(objects=listed(manifest, 1, 2, 3, 4, 5), sets=[saved(2)], latest=latest(4))
+DAMAGED = replace(SNAPSHOTS, damaged=listed(document, 1))
+PACKS = Listing(objects=listed(pack, 1, 2, 3), latest=latest(2))
+LOG = replace(SETS, objects=listed(increment, 1, 2, 3), pins=[pin(1)])
+FOLDER = Listing(
+    objects=[
+        *(item for kind in (document, manifest, pack) for item in listed(kind, 2)),
+        *listed(increment, 1, 2),
+        ListedObject("p/notes", 1, 1),
+    ],
+    sets=[saved(2)],
+)
+PINNED = replace(FOLDER, pins=[pin(2)], packs={manifest(2): frozenset({pack(2)})})
+DAMAGED_PIN = replace(FOLDER, damaged=listed(pinned, 1))
+INCREMENTS = [increment(1), increment(2)]
+EVERYTHING = [document(2), manifest(2), pack(2), *INCREMENTS]
+EVICTED = EvictedSnapshots([member(1), member(2)])
+RECENT = OldIncrements(oldest=saved(2).name, last_saved=saved(3).name)
+EXPIRED = ExpiredGeneration(replaced_ms=0, now_ms=GENERATION_RETENTION_MS, has_newer_set=True)
+
+CERTAIN = {
+    "oldest sets first": (SETS, OldSets(1), [document(1), document(2)]),
+    "recent sets": (SETS, OldSets(3), []),
+    "pinned set": (replace(SETS, pins=[pin(1)]), OldSets(1), [document(2)]),
+    "replaced set takes no place": (SERIES, OldSets(2), [document(2)]),
+    "set that another node retired": (replace(SETS, lost=lost(1)), OldSets(2), [document(1)]),
+    "pin about to expire": (PINS, LapsedPins(99), []),
+    "expired pin": (PINS, LapsedPins(100), [pinned(2, "upgrade")]),
+    "pin after an erasure": (PINS, ErasedPins({0: 2}), []),
+    "pin before an erasure": (PINS, ErasedPins({0: 3}), [pinned(2, "upgrade")]),
+    "evicted snapshots": (SNAPSHOTS, EVICTED, [manifest(1)]),
+    "orphans": (SNAPSHOTS, OrphanedSnapshots(LATER), [manifest(1), manifest(3)]),
+    "fresh orphans": (SNAPSHOTS, OrphanedSnapshots(10), []),
+    "unpublished snapshots": (replace(SNAPSHOTS, latest=None), OrphanedSnapshots(LATER), []),
+    "erasure up to the newest set": (SNAPSHOTS, ErasedSnapshots(), [manifest(1)]),
+    "erasure despite a damaged set": (DAMAGED, ErasedSnapshots(), [manifest(1)]),
+    "unused packs": (replace(PACKS, packs=PINNED.packs), UnusedPacks(), [pack(1)]),
+    "unpublished packs": (replace(PACKS, latest=None), UnusedPacks(), []),
+    "pins retain no increments": (LOG, RECENT, [increment(1)]),
+    "old damage retains none": (replace(LOG, damaged=listed(document, 0)), RECENT, [increment(1)]),
+    "generation about to expire": (FOLDER, replace(EXPIRED, replaced_ms=1), []),
+    "expired generation": (FOLDER, EXPIRED, EVERYTHING),
+    "expired with a pin": (PINNED, EXPIRED, INCREMENTS),
+    "never exposed": (FOLDER, erased(Exposure.NEVER), []),
+    "scrubbed": (FOLDER, erased(Exposure.SCRUBBED), [increment(1)]),
+    "exposed with a pin": (PINNED, erased(Exposure.EXPOSED), INCREMENTS),
+    "exposed with a damaged pin": (DAMAGED_PIN, erased(Exposure.EXPOSED), EVERYTHING),
+    "cancelled split": (FOLDER, AbandonedFolder(), EVERYTHING),
+}
+DOUBTFUL = {
+    "newest set is lost": (replace(SETS, lost=lost(3)), OldSets(1), [document(1)]),
+    "successor in a series is lost": (replace(SERIES, lost=lost(3)), OldSets(), []),
+    "evicted before a damaged set": (DAMAGED, EVICTED, []),
+    "orphans around a damaged set": (DAMAGED, OrphanedSnapshots(LATER), [manifest(3)]),
+    "unreadable manifest": (replace(PACKS, packs={manifest(1): None}), UnusedPacks(), [pack(2)]),
+    "another writer's set": (replace(LOG, sets=[saved(4), *LOG.sets]), RECENT, []),
+    "own set is lost": (replace(LOG, lost=lost(3)), RECENT, []),
+    "recent set is damaged": (replace(LOG, damaged=listed(document, 4)), RECENT, []),
+    "damaged pin": (DAMAGED_PIN, EXPIRED, []),
+    "pin's manifest": (replace(PINNED, packs={manifest(2): None}), EXPIRED, INCREMENTS),
+    "erasure from elsewhere": (FOLDER, erased(Exposure.UNKNOWN), []),
+}
+
+
+@pytest.mark.parametrize(("listing", "sweep", "keys"), CERTAIN.values(), ids=list(CERTAIN))
+def test_deletes_what_is_due(listing, sweep, keys) -> None:
+    assert plan_deletions(listing, sweep) == Plan(keys)
+
+
+@pytest.mark.parametrize(("listing", "sweep", "keys"), DOUBTFUL.values(), ids=list(DOUBTFUL))
+def test_keeps_and_reports_in_doubt(listing, sweep, keys) -> None:
+    plan = plan_deletions(listing, sweep)
+    assert plan.keys == keys
+    assert plan.doubt
+
+
+@pytest.mark.parametrize("sweep", [EXPIRED, erased(Exposure.EXPOSED)])
+def test_only_backup_waits_for_a_newer_set(sweep) -> None:
+    assert plan_deletions(FOLDER, replace(sweep, has_newer_set=False)) == Plan(is_waiting=True)
+
+
+def test_node_does_not_retire_the_last_set_in_the_store() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        await harness.open()
+        intact = await harness.take_changed()
+        harness.store.delete(set_key((await harness.take_changed()).name))
+        await harness.take_changed()
+        assert set_key(intact.name) in harness.bucket.objects
+        await harness.take_changed()
+        assert set_key(intact.name) not in harness.bucket.objects
+
+    play(body)
+
+
+def test_node_keeps_a_damaged_sets_snapshots_until_it_is_deleted() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        await harness.open()
+        damaged = await harness.take_changed()
+        harness.store.put(set_key(damaged.name), b"?")
+        harness.reopen()
+        await harness.take_changed(2)
+        repository = harness.writer.ports.repository
+        await repository.delete_evicted(damaged.members)
+        assert ids(damaged) <= harness.snapshot_ids()
+        await repository.delete_set(damaged)
+        await repository.delete_evicted(damaged.members)
+        assert not ids(damaged) & harness.snapshot_ids()
+
+    play(body)
