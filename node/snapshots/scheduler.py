@@ -55,7 +55,13 @@ from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
 from perdure.node.snapshots.set_lag import SetLag
-from perdure.node.snapshots.snapshot_format import SavedRegisters, SetMember, SnapshotSet, pin_of
+from perdure.node.snapshots.snapshot_format import (
+    SavedRegisters,
+    SetMember,
+    SnapshotSet,
+    latest_key,
+    pin_of,
+)
 from perdure.node.snapshots.status import PeriodicStatistics, SnapshotStatistics
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
@@ -733,11 +739,13 @@ class SnapshotScheduler:
 
         Raises:
             SnapshotsUnavailable: A snapshot has already been replaced.
+            SnapshotDamaged: The store has lost the record of its publication.
         """
         for member in members:
             latest = await self._repository.latest(member.partition)
-            kept = latest.retained if latest is not None else ()
-            if all(item.id != member.snapshot.id for item in kept):
+            if latest is None or latest.newest_lsn < member.snapshot.lsn:
+                raise SnapshotDamaged(f"{latest_key(member.partition)} is missing or outdated")
+            if all(item.id != member.snapshot.id for item in latest.retained):
                 raise SnapshotsUnavailable(
                     f"the snapshot of partition {member.partition} was replaced before the set "
                     "was complete: it will be retried"

@@ -1,4 +1,4 @@
-"""A snapshot that is requested while a partition of a cluster is between leaders."""
+"""A snapshot that is requested while a partition is between leaders, or has lost its objects."""
 
 import asyncio
 import random
@@ -9,12 +9,13 @@ from tests.simulator.cluster.cluster_faults import PLAIN
 from tests.simulator.cluster.cluster_machine import ClusterLife
 from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots, no_registers
 from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.object_store import BucketFaults
+from tests.simulator.environment.object_store import BucketFaults, SimObjectStore
 from tests.simulator.node.simulated_node import PARTITIONS
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.invariant import InvariantViolation
+from perdure.node.snapshots.restore import find_set, verify_set
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 
@@ -78,6 +79,19 @@ def test_requested_snapshot_waits_for_a_busy_node() -> None:
         asyncio.get_running_loop().call_later(5, setattr, writer, "is_busy", False)
         await other.run_inside(world.snapshotters[other].create())
         assert not writer.is_busy and world.snapshotters[other].sets
+
+    _play(body)
+
+
+def test_idle_leaders_refill_an_emptied_destination() -> None:
+    async def body(world: QuietCluster, leader: ClusterLife, other: ClusterLife) -> None:
+        await other.run_inside(world.snapshotters[other].create())
+        world.bucket.on_change = lambda _key: None  # The watch would report the loss itself.
+        world.bucket.objects.clear()
+        await other.run_inside(world.snapshotters[other].create())
+        store = SimObjectStore(world.bucket, random.Random(1))
+        assert find_set(store, None) == world.snapshotters[other].sets[0]
+        verify_set(store, find_set(store, None), lambda _: None)
 
     _play(body)
 
