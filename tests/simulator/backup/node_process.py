@@ -2,7 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -56,6 +57,12 @@ class NodeProcess:
 
     def run(self, main: Coroutine[Any, Any, None]) -> None:
         """Runs ``main``, and then kills the process if the node hasn't been stopped."""
+        with self.running():
+            self.loop.run_until_complete(main)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Like ``run``, but the caller drives the loop, and may run another node in between."""
         with (
             patch.object(snapshot_setup, "_open_destination", lambda *_: self.store),
             patch.object(snapshot_setup, "PoolExecutor", self._make_pool),
@@ -65,7 +72,7 @@ class NodeProcess:
             patch.object(Processor, "_apply", lambda *arguments: self._apply(*arguments)),
         ):
             try:
-                self.loop.run_until_complete(main)
+                yield
                 for failure in filter(None, (self._node.supervisor.failure, *self.loop.failures)):
                     raise failure
             finally:
