@@ -5,6 +5,7 @@ positions say nothing once two copies of a disk have diverged.
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
@@ -54,6 +55,8 @@ class Catalog:
         self.generations: list[Generation] = []
         self.names: list[str] = []
         self.entries: dict[str, Entry] = {}
+        # Every point that could ever be restored, by its generation's fingerprint.
+        self.points = defaultdict[str, set[Point]](set)
         self._destination = destination
         self._reads: dict[str, _Reads] = {}
 
@@ -76,7 +79,7 @@ class Catalog:
         for member in document.members:
             manifest = read_usable_manifest(store, member.partition, member.snapshot, fingerprint)
             marks |= find_marks(value for rows in get_image(store, manifest) for _, value in rows)
-        points = [Point(document.created_ms, marks)]
+        points = [Point(document.state_ms, marks)]
         for number in count(document.log.number) if document.log else ():
             position = ChainPosition(document.log.chain, number)
             if (stored := store.get(increment_key(position))) is None:
@@ -84,6 +87,7 @@ class Catalog:
             marks |= find_marks([zstandard.decompress(stored.content)])
             increment = decode_increment(stored.content, position, fingerprint)
             points.append(Point(increment.closed_ms, marks))
+        self.points[fingerprint].update(points)
         return Entry(generation, document, points)
 
 

@@ -17,7 +17,7 @@ from tests.simulator.backup.world import World
 from tests.simulator.node.simulated_node import Violation
 
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import SnapshotForeign
+from perdure.core.errors import SnapshotDamaged, SnapshotForeign, SnapshotNotFound
 from perdure.core.structured_logging import logger
 from perdure.node.config.model import Config
 from perdure.node.runtime import snapshot_setup
@@ -57,7 +57,7 @@ class OperatorSimulation(World):
 
     def run(self) -> None:
         dice = self.dice
-        restores = [self._restore_newest, self._restore_any_set, self._restore_any_set, self._split]
+        restores = [self._restore_newest, self._restore_any_set, self._rewind, self._split]
         restarts = [self._start_old_disk, self._start_old_disk, self._wait, lambda: None]
         choices = dice.choice((restores, restarts, restores + restarts, restores + restarts))
         with self._simulated():
@@ -66,6 +66,7 @@ class OperatorSimulation(World):
                     dice.choice(choices)()
                 self._disk = self.run_node(self._disk)
             self._restore_newest()
+            self._rewind()
             self.raise_violation()
 
     def run_node(self, disk: Path, *, is_clone: bool = False) -> Path:
@@ -128,12 +129,31 @@ class OperatorSimulation(World):
         self.deliver_late_writes()
         names, entries = self._catalog.names, self._catalog.entries
         if names and names[0] in entries:
-            self._restore(entries[names[0]].marks)
+            self._restore([entries[names[0]].marks])
 
     def _restore_any_set(self) -> None:
         if entry := self._choose_set():
             self.note("named restores", entry.document.name)
-            self._restore(entry.points[0].marks, restore_set=entry.document.name)
+            self._restore([entry.points[0].marks], restore_set=entry.document.name)
+
+    def _rewind(self) -> None:
+        """Restores to a time around a saved state, in any generation."""
+        if (entry := self._choose_set()) is None:
+            return
+        document, points = entry.document, entry.points
+        until_ms = self.dice.choice(points).time_ms + self.dice.choice((-1, 0, 0, 400, 3000))
+        saved = self._catalog.points[document.fingerprint]
+        earlier = [point.marks for point in saved if point.time_ms <= until_ms]
+        # A lost state can't always be told from one that was never saved.
+        has_losses = self.happened["losses"] > 0
+        expected = earlier if has_losses else [frozenset().union(*earlier)]
+        self.note("rewinds", f"{document.name} to {until_ms}")
+        try:
+            self._restore(expected, restore_set=document.name, restore_until=until_ms)
+        except (SnapshotNotFound, SnapshotDamaged) as error:
+            is_retained = points[0].time_ms <= until_ms <= points[-1].time_ms
+            require(has_losses or not is_retained, "exact-restore", str(error))
+            self.note("rewinds refused")
 
     def _split(self) -> None:
         """Splits a set into another bucket, and restores it with the usual destination."""
@@ -148,14 +168,14 @@ class OperatorSimulation(World):
             work_folder=self._disk.parent,
         )
         split_set(backup.store, backup.document, target, SystemEntropy(), lambda _: None)
-        self._restore(entry.points[0].marks, objects)
+        self._restore([entry.points[0].marks], objects)
 
     def _choose_set(self) -> Entry | None:
         self.deliver_late_writes()
         entries = list(self._catalog.entries.values())
         return self.dice.choice(entries) if entries else None
 
-    def _restore(self, expected: frozenset[str], source: Objects | None = None, **how: Any) -> None:
+    def _restore(self, expected: list[frozenset[str]], source: Objects | None = None, **how: Any) -> None:
         """Restores as a container does, and confirms any loss of data."""
         config, disk = self._config, self.new_folder()
         url = config.snapshots.destination
@@ -174,7 +194,7 @@ class OperatorSimulation(World):
             first_start._restore(replace(config, base_dir=disk, cluster=cluster), lambda _: None)
         _, tables = read_tables(disk / config.node_name)
         marks = find_marks(value for rows in tables for value in rows.values())
-        require(marks == expected, "saved", f"the restore differs in {sorted(marks ^ expected)}")
+        require(marks in expected, "exact-restore", f"restored {sorted(marks)}, not {expected}")
         self.note("restores")
         self._replace_disk(disk)
         self.is_owner = True
