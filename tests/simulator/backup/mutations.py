@@ -6,16 +6,20 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from perdure.node.snapshots import continuous_backup
+from perdure.node.snapshots import continuous_backup, erasure_history
 from perdure.node.snapshots.backup_queue import BackupQueue
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
 from perdure.node.snapshots.increment_format import AppliedRecord, Increment, encode_increment
 from perdure.node.snapshots.log_tail import Tail
+from perdure.node.snapshots.ownership import Ownership
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 
 class Mutation(NamedTuple):
-    """``first_seed`` saves time: it is one that noticed. If it no longer does, others will."""
+    """``first_seed`` saves time: it is one that noticed. If it no longer does, others will.
+
+    Its parity selects the family of seeds.
+    """
 
     invariant: str
     rule: str
@@ -57,6 +61,12 @@ async def _run_rarely(backup: ContinuousBackup) -> None:
     await _run(backup)
 
 
+def _look_back_once(histories: Any, history: Any, erasure: Any) -> int:
+    if history is not histories[0] or not erasure.is_reached_by(history.source_lsns):
+        return history.number
+    return next((h.number for h in histories if h.fingerprint == history.source), history.number)
+
+
 MUTATIONS = [
     Mutation(
         "one-moment",
@@ -86,7 +96,7 @@ MUTATIONS = [
         "nothing-skipped",
         "damage fails a restore",
         patch.object(Tail, "read", lambda tail, *_, **__: _read(tail, accepts_loss=True)),
-        first_seed=10,
+        first_seed=3,
     ),
     Mutation(
         "idle-is-free",
@@ -119,5 +129,27 @@ MUTATIONS = [
             SnapshotScheduler, _delete_erased_increments=_succeed, _prune_increments=_succeed
         ),
         first_seed=7,
+    ),
+    Mutation(
+        "retained: no newer set has",
+        "an older disk leaves the backup alone",
+        patch.object(Ownership, "_find_conflict", lambda *_: None),
+        first_seed=34,
+    ),
+    Mutation(
+        "retained: an older generation",
+        "a finished erasure is traced beyond the direct predecessor",
+        patch.object(erasure_history, "_find_origin", _look_back_once),
+        first_seed=134,
+    ),
+    Mutation(
+        "saved",
+        "a set's objects are checked",
+        patch.multiple(SnapshotScheduler, _check_members=_succeed, _check_saved=_succeed),
+    ),
+    Mutation(
+        "exact-restore",
+        "a restore stops at the requested time",
+        patch.object(Tail, "stop_at", lambda *_: None),
     ),
 ]
