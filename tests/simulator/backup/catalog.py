@@ -78,7 +78,8 @@ class Catalog:
         fingerprint, marks = document.fingerprint, frozenset[str]()
         for member in document.members:
             manifest = read_usable_manifest(store, member.partition, member.snapshot, fingerprint)
-            marks |= find_marks(value for rows in get_image(store, manifest) for _, value in rows)
+            for part in get_image(store, manifest):
+                marks |= find_marks([part] if isinstance(part, bytes) else (v for _, v in part))
         points = [Point(document.state_ms, marks)]
         for number in count(document.log.number) if document.log else ():
             position = ChainPosition(document.log.chain, number)
