@@ -71,7 +71,7 @@ class SlowStore(SimObjectStore):
         self.requested: list[str] = []
         self._destination = destination
         self._loop = loop
-        self._latency_s_max = dice.choice((0, 0.02, 0.06))
+        self.latency_s_max = dice.choice((0, 0.02, 0.06))
 
     def get(self, key: str) -> StoredObject | None:
         self._wait(key)
@@ -101,8 +101,8 @@ class SlowStore(SimObjectStore):
         text, until = self.hang
         if text in key and until > self._loop.time():
             SimEvent().wait(until - self._loop.time())
-        elif self._latency_s_max and self._strikes(0.3):
-            SimEvent().wait(self._dice.random() * self._latency_s_max)
+        elif self.latency_s_max and self._strikes(0.3):
+            SimEvent().wait(self._dice.random() * self.latency_s_max)
 
 
 class BlockingPool:

@@ -54,6 +54,11 @@ class NodeProcess:
         self._executors: list[SimExecutor] = []
         self._threads = StepThreads()
         self._is_watching = self._is_running = False
+        self._can_block = True
+
+    def avoid_threads(self) -> None:
+        """Runs each job's requests without pauses in between, which is much faster."""
+        self._can_block, self.store.latency_s_max = False, 0
 
     def run(self, main: Coroutine[Any, Any, None]) -> None:
         """Runs ``main``, and then kills the process if the node hasn't been stopped."""
@@ -114,7 +119,9 @@ class NodeProcess:
         self._executors.append(SimExecutor(self._dice, self._dice.choice((1, 20))))
         return self._executors[-1]
 
-    def _make_pool(self, _: str, thread_count: int) -> BlockingPool:
+    def _make_pool(self, _: str, thread_count: int) -> BlockingPool | SimExecutor:
+        if not self._can_block:
+            return self._make_thread()
         return BlockingPool(self._threads, thread_count)
 
     def _apply(self, *arguments: Any) -> Any:

@@ -30,6 +30,8 @@ class Shift:
 
     def __init__(self, world: "OperatorSimulation", disk: Path) -> None:
         self.process = NodeProcess(world.dice, world.destination, History(), world.time)
+        if world.dice.random() < 0.8:
+            self.process.avoid_threads()
         self.has_started = False
         self._world = world
         self._dice, self._retention = world.dice, world.retention
