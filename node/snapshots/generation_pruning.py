@@ -34,6 +34,7 @@ from perdure.node.snapshots.retention import (
     Sweep,
     plan_deletions,
 )
+from perdure.node.snapshots.set_check import is_intact
 from perdure.node.snapshots.snapshot_files import list_sets, read_manifest
 from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin, manifest_key
 from perdure.storage.object_store import ObjectStore
@@ -163,7 +164,7 @@ def _up_to(own: OwnGeneration) -> list[Generation]:
 
 
 def _has_set(own: OwnGeneration) -> bool:
-    return next(list_sets(own, own.find().fingerprint), None) is not None
+    return any(is_intact(own, each) for each in list_sets(own, own.find().fingerprint))
 
 
 def _read_exposure(

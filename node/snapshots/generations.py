@@ -20,7 +20,13 @@ import msgspec
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
 from perdure.core.failpoint import failpoint
 from perdure.node.snapshots.snapshot_files import SnapshotOwner, list_sets, read_owner
-from perdure.node.snapshots.snapshot_format import Document, SnapshotSet, decode, encode
+from perdure.node.snapshots.snapshot_format import (
+    Document,
+    SnapshotSet,
+    SplitSource,
+    decode,
+    encode,
+)
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import (
     ABSENT,
@@ -52,7 +58,7 @@ class Generation(Document, frozen=True, kw_only=True):
     # The fingerprint of the set that the cluster was restored from, and its LSN per partition.
     source: str = ""
     source_lsns: tuple[int, ...] = ()
-    # The generation that held that set, if several have its fingerprint. Otherwise 0.
+    # The generation that held that set, if it was split or several have its fingerprint. Else 0.
     source_number: int = 0
     # How often the cluster's logs had been closed unsafely (see ``recovered_generation.py``).
     unsafe_closes: int = 0
@@ -125,6 +131,8 @@ def start_generation(
         source_lsns=tuple(each.snapshot.lsn for each in source.members) if source else (),
         source_number=_find_source_number(destination, source) if source else 0,
     )
+    if source is not None and source.split_from is not None:
+        proposed = _trace_split(destination, proposed, source.split_from)
     return _propose(destination, proposed)
 
 
@@ -305,6 +313,18 @@ def _find_source_number(destination: ObjectStore, source: SnapshotSet) -> int:
     related = [g for g in read_generations(destination) if g.fingerprint == source.fingerprint]
     sets = list_all_sets(destination, related) if len(related) > 1 else ()
     return next((generation.number for generation, each in sets if each.name == source.name), 0)
+
+
+def _trace_split(destination: ObjectStore, proposed: Generation, split: SplitSource) -> Generation:
+    """Makes a generation descend from the set that was split, if that came from here."""
+    related = [g for g in read_generations(destination) if g.fingerprint == split.fingerprint]
+    if len(related) > 1:
+        related = [g for g, each in list_all_sets(destination, related) if each.name == split.name]
+    if not related:
+        return proposed
+    return msgspec.structs.replace(
+        proposed, source=split.fingerprint, source_lsns=split.lsns, source_number=related[0].number
+    )
 
 
 def _key_of(number: int) -> str:

@@ -54,6 +54,7 @@ from perdure.node.snapshots.retention import (
     plan_deletions,
 )
 from perdure.node.snapshots.row_chunks import ChunkSizes, Packer, reusable_packs
+from perdure.node.snapshots.set_check import is_intact
 from perdure.node.snapshots.snapshot_files import (
     SnapshotOwner,
     chunk_ranges,
@@ -260,8 +261,13 @@ class SnapshotRepository:
     ) -> list[SnapshotSet]:
         """Returns those of ``sets`` that may be deleted, oldest first."""
         listing = Listing(sets=sets, pins=pins)
-        if plan_deletions(listing, sweep).keys:  # Check that their successors still exist.
-            listing = Listing(sets=sets, pins=pins, lost=(await self._add_sets(listing)).lost)
+        if plan_deletions(listing, sweep).keys:  # Check that their successors can be restored.
+            lost = (await self._add_sets(listing)).lost
+            for newer in sets[:-1]:
+                if newer.name not in lost and await self.call(partial(is_intact, document=newer)):
+                    break
+                lost |= {newer.name}
+            listing = Listing(sets=sets, pins=pins, lost=lost)
         by_key = {set_key(document.name): document for document in sets}
         return [by_key[key] for key in select_keys(listing, sweep)]
 

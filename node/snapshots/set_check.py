@@ -65,6 +65,16 @@ def check_member(store: ObjectStore, member: SetMember, fingerprint: str) -> Non
         _check_sizes(store, snapshot_prefix(partition, lsn, id), sizes)
 
 
+def is_intact(store: ObjectStore, document: SnapshotSet) -> bool:
+    """Returns whether all of a set's snapshots pass ``check_member``."""
+    try:
+        for member in document.members:
+            check_member(store, member, document.fingerprint)
+    except SnapshotDamaged:
+        return False
+    return True
+
+
 def check_increments(store: ObjectStore, start: ChainPosition, end: int) -> None:
     """Checks that a chain's increments exist, from ``start`` to just before the number ``end``.
 

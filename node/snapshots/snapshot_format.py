@@ -163,6 +163,15 @@ class ChainPosition(msgspec.Struct, frozen=True, order=True):
     number: int
 
 
+class SplitSource(msgspec.Struct, frozen=True):
+    """The set that ``perdure snapshots split`` read, so that erasures can be traced across it."""
+
+    fingerprint: str
+    name: str
+    # For each new partition, its parent's LSN in that set.
+    lsns: tuple[int, ...]
+
+
 class SnapshotSet(Document, frozen=True, kw_only=True):
     """A complete backup: a consistent snapshot of every partition, plus the metadata."""
 
@@ -184,6 +193,7 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     series_ms: int | None = None
     # When the tables were frozen, which is after ``created_ms``. None without continuous backup.
     cut_ms: int | None = None
+    split_from: SplitSource | None = None
 
     @property
     def name(self) -> str:

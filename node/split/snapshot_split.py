@@ -38,7 +38,13 @@ from perdure.node.snapshots.snapshot_files import (
     put_set,
     read_usable_manifest,
 )
-from perdure.node.snapshots.snapshot_format import Manifest, SetMember, SnapshotSet, chunk_key
+from perdure.node.snapshots.snapshot_format import (
+    Manifest,
+    SetMember,
+    SnapshotSet,
+    SplitSource,
+    chunk_key,
+)
 from perdure.node.snapshots.table_backup import (
     TABLES_FILE,
     FolderImage,
@@ -127,6 +133,7 @@ def split_set(
         members=tuple(members),
         log=None,  # The increments refer to the old partitions.
         registers=registers,
+        split_from=None if target.fingerprint else _source_of(document, target.partition_count),
     )
     put_set(target.store, result)
     return result
@@ -141,6 +148,13 @@ def check_count(old: int, new: int) -> None:
             f"larger multiple of {old}, up to {PARTITIONS_MAX}"
             + (f". Try {', '.join(examples)}" if examples else "")
         )
+
+
+def _source_of(document: SnapshotSet, partition_count: int) -> SplitSource:
+    lsns = tuple(member.snapshot.lsn for member in document.members)
+    source = document.split_from or SplitSource(document.fingerprint, document.name, lsns)
+    inherited = tuple(lsn for lsn in source.lsns for _ in range(partition_count // len(lsns)))
+    return SplitSource(source.fingerprint, source.name, inherited)
 
 
 def _work_dir_advice(target: SplitTarget) -> str:

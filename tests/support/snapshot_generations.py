@@ -1,8 +1,8 @@
 """Successive clusters that share a snapshot destination, each restored from an earlier one."""
 
 from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, put_set
-from perdure.node.snapshots.snapshot_format import Retained, SetMember, SnapshotSet, manifest_key
+from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, put_manifest, put_set
+from perdure.node.snapshots.snapshot_format import Manifest, SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 FIRST, SECOND, THIRD = (
@@ -12,16 +12,29 @@ FIRST, SECOND, THIRD = (
 
 
 def save_set(store: ObjectStore, owner: SnapshotOwner, lsn: int) -> SnapshotSet:
-    """Saves a set with one placeholder snapshot, whose time is its LSN."""
+    """Saves a set with one empty snapshot, whose time is its LSN."""
     claim_prefix(store, owner)
-    store.put(manifest_key(0, lsn, "a"), b"rows")
+    manifest = Manifest(
+        fingerprint=owner.fingerprint,
+        id="a",
+        cluster=owner.cluster,
+        partition=0,
+        partition_count=owner.partition_count,
+        lsn=lsn,
+        epoch=1,
+        created_ms=lsn,
+        software="1",
+        tables_format=1,
+        size=0,
+        chunks=(),
+    )
     document = SnapshotSet(
         fingerprint=owner.fingerprint,
         id=owner.fingerprint[:16],
         cluster=owner.cluster,
         created_ms=lsn,
         software="1",
-        members=(SetMember(0, Retained("a", lsn, 1, lsn, 4, "")),),
+        members=(SetMember(0, put_manifest(store, manifest)),),
         registry=b"",
         registers={},
     )

@@ -19,7 +19,7 @@ from perdure.node.snapshots.generations import (
 from perdure.node.snapshots.increment_format import chain_name, increment_key
 from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
 from perdure.node.snapshots.snapshot_files import put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition, pack_key, pack_name
+from perdure.node.snapshots.snapshot_format import ChainPosition, SplitSource, pack_key, pack_name
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 
@@ -48,6 +48,29 @@ def test_only_backup_is_never_deleted(destination: ObjectStore) -> None:
     prune_expired(second, 2 * GENERATION_RETENTION_MS)
     assert not prune_erased(second, {0: 15})
     assert times(destination) == [10]
+
+
+def test_damaged_set_does_not_replace_an_older_generation(destination: ObjectStore) -> None:
+    second = restored(destination, SECOND, save_set(destination, FIRST, 10))
+    save_set(second, SECOND, 20)
+    second.delete(next(second.list("p/0/s/")).key)
+    prune_expired(second, 2 * GENERATION_RETENTION_MS)
+    assert not prune_erased(second, {0: 15})
+    assert times(destination) == [20, 10]
+
+
+@pytest.mark.parametrize(("erased_lsn", "expected"), [(5, [40, 30, 20, 10]), (15, [40, 30])])
+def test_erasure_is_traced_through_a_split_set(
+    destination: ObjectStore, erased_lsn: int, expected: list[int]
+) -> None:
+    _, source = (save_set(destination, FIRST, lsn) for lsn in (10, 20))
+    origin = SplitSource(source.fingerprint, source.name, (20, 20))
+    second = restored(destination, SECOND, replace(source, fingerprint="f" * 32, split_from=origin))
+    save_set(second, SECOND, 30)
+    third = restored(destination, THIRD, source)
+    save_set(third, THIRD, 40)
+    assert prune_erased(third, {0: erased_lsn})
+    assert times(destination) == expected
 
 
 def test_erasure_deletes_snapshots_and_nothing_else(destination: ObjectStore) -> None:

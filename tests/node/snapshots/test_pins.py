@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulator.node.simulated_node import PARTITIONS
+from tests.support.snapshot_generations import save_set
 
 from perdure.core.errors import ErasedDataPinned, SnapshotNotFound
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
@@ -18,7 +19,7 @@ from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.repository import SnapshotRepository
 from perdure.node.snapshots.restore import verify_set
 from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
-from perdure.node.snapshots.snapshot_files import claim_prefix, list_sets, put_set, read_set
+from perdure.node.snapshots.snapshot_files import list_sets, read_set
 from perdure.node.snapshots.snapshot_format import (
     PINS_PREFIX,
     Retained,
@@ -285,8 +286,7 @@ def test_older_generation_keeps_only_its_manual_pins() -> None:
         owner = replace(repository.owner, fingerprint="ab" * 16)
         start_generation(store, owner, read_generations(store)[0], source, 0)
         own = OwnGeneration(store, owner)
-        claim_prefix(own, owner)
-        put_set(own, replace(source, fingerprint=owner.fingerprint, id="restored"))
+        save_set(own, owner, 1)
         keeper = PinKeeper(
             SnapshotRepository(replace(repository._ports, store=own), owner, 2), harness.life.clock
         )

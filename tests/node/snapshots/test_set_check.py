@@ -45,6 +45,17 @@ def test_requested_set_replaces_lost_objects_of_idle_partitions(part: str) -> No
     play(body)
 
 
+def test_only_intact_set_is_not_retired() -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        newest, older = node.scheduler.sets
+        lose(node, next(m.snapshot.id for m in newest.members if m not in older.members))
+        await node.scheduler.create()
+        verify_set(node.store, find_set(node.store, older.name), lambda _: None)
+
+    play(body)
+
+
 def test_truncated_packs_are_replaced() -> None:
     async def body(node: SchedulerHarness) -> None:
         await start(node)

@@ -22,7 +22,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import stream_partition_key
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.restore import find_set
-from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, chunk_key
+from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, SplitSource, chunk_key
 from perdure.node.snapshots.table_backup import FolderImage, install_tables
 from perdure.node.split import snapshot_split
 from perdure.node.split.snapshot_split import SplitTarget, split_set
@@ -108,6 +108,9 @@ def test_interrupted_split_can_be_repeated(
         buckets.split(4, interrupt)
     assert not list(buckets.target.list("sets/"))
     document = buckets.split(4)
+    first, second = (member.snapshot.lsn for member in buckets.document.members)
+    lsns = first, first, second, second
+    assert document.split_from == SplitSource(FINGERPRINT.hex(), buckets.document.name, lsns)
     installation = msgspec.msgpack.encode(FINGERPRINT.hex())
     assert document.registry == b"services"
     assert document.registers == {"access": b"keys", "installation": installation}

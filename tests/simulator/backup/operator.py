@@ -175,7 +175,9 @@ class OperatorSimulation(World):
         entries = list(self._catalog.entries.values())
         return self.dice.choice(entries) if entries else None
 
-    def _restore(self, expected: list[frozenset[str]], source: Objects | None = None, **how: Any) -> None:
+    def _restore(
+        self, expected: list[frozenset[str]], source: Objects | None = None, **how: Any
+    ) -> None:
         """Restores as a container does, and confirms any loss of data."""
         config, disk = self._config, self.new_folder()
         url = config.snapshots.destination
