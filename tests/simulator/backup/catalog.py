@@ -57,6 +57,8 @@ class Catalog:
         self.entries: dict[str, Entry] = {}
         # Every point that could ever be restored, by its generation's fingerprint.
         self.points = defaultdict[str, set[Point]](set)
+        # The fingerprints with an increment that seems older than its set.
+        self.clock_set_back: set[str] = set()
         self._destination = destination
         self._reads: dict[str, _Reads] = {}
 
@@ -89,6 +91,8 @@ class Catalog:
             increment = decode_increment(stored.content, position, fingerprint)
             points.append(Point(increment.closed_ms, marks))
         self.points[fingerprint].update(points)
+        if any(point.time_ms < document.state_ms for point in points):
+            self.clock_set_back.add(fingerprint)
         return Entry(generation, document, points)
 
 

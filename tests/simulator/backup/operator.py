@@ -146,14 +146,19 @@ class OperatorSimulation(World):
         earlier = [point.marks for point in saved if point.time_ms <= until_ms]
         # A lost state can't always be told from one that was never saved.
         has_losses = self.happened["losses"] > 0
-        expected = earlier if has_losses else [frozenset().union(*earlier)]
+        is_retained = points[0].time_ms <= until_ms <= points[-1].time_ms and not has_losses
         self.note("rewinds", f"{document.name} to {until_ms}")
         try:
-            self._restore(expected, restore_set=document.name, restore_until=until_ms)
+            with patch.object(first_start, "log", wraps=first_start.log) as restore_log:
+                marks = self._restore(earlier, restore_set=document.name, restore_until=until_ms)
         except (SnapshotNotFound, SnapshotDamaged) as error:
-            is_retained = points[0].time_ms <= until_ms <= points[-1].time_ms
-            require(has_losses or not is_retained, "exact-restore", str(error))
+            require(not is_retained, "exact-restore", str(error))
             self.note("rewinds refused")
+            return
+        if missing := frozenset().union(*earlier) - marks:
+            is_ambiguous = has_losses or document.fingerprint in self._catalog.clock_set_back
+            is_excused = is_ambiguous or (restore_log.warning.called and not is_retained)
+            require(is_excused, "exact-restore", f"the rewind left out {sorted(missing)}")
 
     def _split(self) -> None:
         """Splits a set into another bucket, and restores it with the usual destination."""
@@ -177,8 +182,8 @@ class OperatorSimulation(World):
 
     def _restore(
         self, expected: list[frozenset[str]], source: Objects | None = None, **how: Any
-    ) -> None:
-        """Restores as a container does, and confirms any loss of data."""
+    ) -> frozenset[str]:
+        """Restores as a container does, confirming any loss. Returns one of ``expected``."""
         config, disk = self._config, self.new_folder()
         url = config.snapshots.destination
         buckets = {url: self.destination.bucket.objects, f"{url}-split": source}
@@ -200,6 +205,7 @@ class OperatorSimulation(World):
         self.note("restores")
         self._replace_disk(disk)
         self.is_owner = True
+        return marks
 
     def _replace_disk(self, disk: Path) -> None:
         self.shelf.append(self._disk)
