@@ -20,24 +20,12 @@ def survey_loss(
     If ``replays`` is true, the backup's own increments will be restored. Call this before
     ``open_tail``, so that an increment that arrives too late for the replay prevents the takeover.
     """
-    found, document = survey(destination), backup.document
-    if (newer := found.newer_than(document)) is not None:
-        return found, _describe_rewind(backup) or describe_loss(document, newer)
-    if (newest := found.newest) is None or newest.log is None:
+    found = survey(destination)
+    if (loss := _find_loss(destination, found, backup, replays=replays)) is None:
         return found, None
-    folder = next(g.folder for g in found.generations if g.fingerprint == newest.fingerprint)
-    tail = Tail(open_folder(destination, folder), newest)
-    if newest.name != document.name:  # The backup comes from another destination.
-        is_lost = tail.has_changes(after_ms=document.created_ms)
-    else:  # The backup may be an outdated copy of this destination.
-        replayed = (backup.tail or Tail(backup.store, document)).numbers if replays else ()
-        is_lost = tail.has_changes(skip=len(replayed))
-    if not is_lost:
-        return found, None
-    return found, _describe_rewind(backup) or (
-        f"continuous backup saved further changes after the set {newest.name}. Without them, calls "
-        "accepted since then are lost, and steps completed since then run again"
-    )
+    # Erasures that are still under way have left no record, so none can be ruled out.
+    erasures = "Any data erased in that time comes back, and must be erased again"
+    return found, f"{_describe_rewind(backup) or loss}. {erasures}"
 
 
 def open_tail(backup: Backup) -> Tail:
@@ -86,6 +74,29 @@ def describe_gaps(backup: Backup, tail: Tail) -> list[str]:
             "saved the snapshot set that they depend on"
         )
     return gaps
+
+
+def _find_loss(
+    destination: ObjectStore, found: Survey, backup: Backup, *, replays: bool
+) -> str | None:
+    document = backup.document
+    if (newer := found.newer_than(document)) is not None:
+        return describe_loss(document, newer)
+    if (newest := found.newest) is None or newest.log is None:
+        return None
+    folder = next(g.folder for g in found.generations if g.fingerprint == newest.fingerprint)
+    tail = Tail(open_folder(destination, folder), newest)
+    if newest.name != document.name:  # The backup comes from another destination.
+        is_lost = tail.has_changes(after_ms=document.created_ms)
+    else:  # The backup may be an outdated copy of this destination.
+        replayed = (backup.tail or Tail(backup.store, document)).numbers if replays else ()
+        is_lost = tail.has_changes(skip=len(replayed))
+    if not is_lost:
+        return None
+    return (
+        f"continuous backup saved further changes after the set {newest.name}. Without them, calls "
+        "accepted since then are lost, and steps completed since then run again"
+    )
 
 
 def _describe_rewind(backup: Backup) -> str | None:

@@ -57,7 +57,7 @@ def test_newest_generation_wins_despite_its_clock(store: DirectoryStore, tmp_pat
     new = save_set(restored(store, SECOND, old), SECOND, 20)
     backup, _ = plan_restore(settings(tmp_path, tmp_path))
     assert (backup.document, backup.generation.number) == (new, 2)
-    with pytest.raises(NewerSnapshotsExist):
+    with pytest.raises(NewerSnapshotsExist, match="must be erased again"):
         plan_restore(settings(tmp_path, tmp_path, old.name))
 
 
