@@ -291,7 +291,7 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         2,
         count(1, SNAPSHOTS_RETAINED_MAX),
         _WRITING,
-        "Number of snapshots to retain. Older snapshots are deleted.",
+        "Number of snapshot sets to retain, besides pinned sets and extra ones from restarts.",
     )
     endpoint_url: str | None = setting(
         None,

@@ -6,7 +6,7 @@ the file lists either the new snapshot or one at least as recent (invariant I-25
 response, the file is read again, because the write may have succeeded.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -22,6 +22,8 @@ from perdure.node.snapshots.snapshot_format import Latest, Retained, SnapshotSet
 from perdure.storage.object_store import ListedObject
 
 # --- Scheduling -----------------------------------------------------------------------------------
+# A set is retained until its successor is saved, whatever ``snapshots.retain`` says.
+RECENT_SETS_MIN = 2
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
@@ -232,18 +234,36 @@ def check_successor(before: Latest | None, after: Latest) -> None:
 # --- Deleting -------------------------------------------------------------------------------------
 
 
-def series_of(policy: SnapshotPolicy, newest: SnapshotSet | None, now_ms: int) -> int | None:
-    """Returns ``series_ms`` for a set that is taken only to begin a chain.
+class Series(msgspec.Struct, frozen=True):
+    """A new set's ``series_ms`` and ``is_extra``. The default is for a set outside any series."""
 
-    A series lasts one interval, and only its last set is retained. A crash loop therefore evicts
-    older sets no faster than the schedule does.
+    since_ms: int | None = None
+    is_extra: bool = False
+
+
+def series_of(
+    policy: SnapshotPolicy, recent: Sequence[SnapshotSet], retain: int, now_ms: int
+) -> Series:
+    """Returns the series of a set that is taken only to begin a chain.
+
+    A series lasts up to one interval, and only its last set is retained. Another start within that
+    time begins an extra series if there is room, and otherwise joins the current one. A crash loop
+    therefore evicts older sets no faster than the schedule does.
     """
-    if newest is None:
-        return None
-    since_ms, interval_ms = newest.series_ms, policy.interval_ms
+    if not recent:
+        return Series()
+    since_ms, interval_ms = recent[0].series_ms, policy.interval_ms
     if since_ms is None or (interval_ms is not None and now_ms - since_ms >= interval_ms):
-        return now_ms
-    return since_ms
+        return Series(now_ms)
+    if sum(each.is_extra for each in recent) < retain - RECENT_SETS_MIN:
+        return Series(now_ms, is_extra=True)
+    return Series(since_ms, recent[0].is_extra)
+
+
+def newest_sets(sets: Sequence[SnapshotSet], count: int) -> list[SnapshotSet]:
+    """Returns the first ``count`` regular sets, and the extra sets that precede any of them."""
+    regular = [index for index, each in enumerate(sets) if not each.is_extra]
+    return list(sets if len(regular) < count else sets[: regular[count - 1] + 1])
 
 
 def find_orphans(

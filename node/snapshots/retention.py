@@ -61,7 +61,7 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OldSets(msgspec.Struct, frozen=True):
-    """Unpinned sets that have a successor in their series, or ``kept`` newer sets."""
+    """Unpinned sets that have a successor in their series, or ``kept`` newer regular sets."""
 
     kept: int = sys.maxsize
 
@@ -212,10 +212,11 @@ def _find_old_sets(listing: Listing, kept: int, lost: frozenset[str]) -> list[st
         and newer.name not in lost
     }
     keys, newer_count = list[str](), 0
-    for name in (document.name for document in listing.sets):
+    for document in listing.sets:
+        name = document.name
         if (newer_count >= kept or name in replaced) and pin_of(listing.pins, name) is None:
             keys.insert(0, set_key(name))
-        elif name not in lost:
+        elif name not in lost and not document.is_extra:
             newer_count += 1
     return keys
 

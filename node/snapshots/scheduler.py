@@ -50,7 +50,15 @@ from perdure.node.snapshots.increment_pruning import (
 )
 from perdure.node.snapshots.key_rotation import reencrypt_documents
 from perdure.node.snapshots.pin_keeper import PinKeeper
-from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due, series_of
+from perdure.node.snapshots.policy import (
+    RECENT_SETS_MIN,
+    Progress,
+    Series,
+    SnapshotPolicy,
+    is_due,
+    newest_sets,
+    series_of,
+)
 from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
@@ -275,7 +283,7 @@ class SnapshotScheduler:
     async def _scrub_own_generation(self, lsns: Mapping[int, int], is_pinned: bool) -> bool:
         """Returns True once this generation has no erased data outside of manual pins."""
         await self.pins.release_erased(lsns)
-        await self._delete_sets(OldSets(len(self._recent)))
+        await self._delete_sets(OldSets(max(RECENT_SETS_MIN, self.retain)))
         is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
         if not (is_gone or (is_pinned and await self.pins.are_published_clean(lsns))):
             return False
@@ -284,7 +292,7 @@ class SnapshotScheduler:
     @property
     def _recent(self) -> list[SnapshotSet]:
         """The newest snapshot sets, which are retained whether or not they are pinned."""
-        return self.sets[: max(2, self.retain)]
+        return newest_sets(self.sets, max(RECENT_SETS_MIN, self.retain))
 
     @property
     def _newest(self) -> SnapshotSet | None:
@@ -671,11 +679,13 @@ class SnapshotScheduler:
         # Failed sets count too, because their writes may still arrive.
         newest_ms = max(self.sets[0].created_ms if self.sets else 0, self._attempted_ms)
         created_ms = self._attempted_ms = max(ports.clock.now_ms(), newest_ms + 1)
-        series_ms = series_of(self._policy, self._newest, created_ms) if reason == "chain" else None
+        series = Series()
+        if reason == "chain":
+            series = series_of(self._policy, self._recent, self.retain, created_ms)
         if ports.coordinator is None:
-            members, (registry, registers), cut = await self._take_local(series_ms)
+            members, (registry, registers), cut = await self._take_local(series)
         else:
-            pinned = await self._retire_sets()
+            pinned = await self._retire_sets(series)
             members, current_registers = await ports.coordinator.take(pinned, ports.read_registers)
             await self._check_retained(members)
             (registry, registers), cut = registers_to_save(current_registers), None
@@ -689,7 +699,8 @@ class SnapshotScheduler:
             registry=registry,
             registers=registers,
             log=cut.position if cut is not None else None,
-            series_ms=series_ms,
+            series_ms=series.since_ms,
+            is_extra=series.is_extra,
             cut_ms=cut.time_ms if cut is not None else None,
         )
         await self._check_members(document)  # A broken set must not displace an intact one.
@@ -703,7 +714,7 @@ class SnapshotScheduler:
         return document
 
     async def _take_local(
-        self, series_ms: int | None
+        self, series: Series
     ) -> tuple[list[SetMember], SavedRegisters, Cut | None]:
         """Takes and publishes a consistent snapshot of every partition on a standalone node.
 
@@ -725,7 +736,7 @@ class SnapshotScheduler:
             raise
         images = await self._writer.copy(held)
         try:
-            retained = await self._retire_sets(series_ms)
+            retained = await self._retire_sets(series)
         except BaseException:  # bulkhead: deletes the copies, then raises the error again
             discard_images(images)
             raise
@@ -779,7 +790,7 @@ class SnapshotScheduler:
         self._taken_at = self._ports.clock.monotonic()
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
-    async def _retire_sets(self, series_ms: int | None = None) -> frozenset[str]:
+    async def _retire_sets(self, series: Series) -> frozenset[str]:
         """Deletes old snapshot sets to make room for a new one.
 
         Pinned sets are kept. So is at least one recent set, in case the new one fails.
@@ -790,11 +801,12 @@ class SnapshotScheduler:
         if self._damage is not None:  # An older set may be the only intact one.
             return pinned_by(self._recent)
         kept = max(1, self._repository.retain - 1)
-        if series_ms is not None and self.sets[0].series_ms == series_ms:
-            kept += 1  # The new set replaces the newest one instead of the oldest.
+        replaces_newest = series.since_ms is not None and self.sets[0].series_ms == series.since_ms
+        if replaces_newest or series.is_extra:
+            kept += 1  # The new set doesn't take the place of the oldest.
         await self.pins.update(self._recent)
         await self._delete_sets(OldSets(kept))
-        return pinned_by(self.sets[:kept])
+        return pinned_by(newest_sets(self.sets, kept))
 
     async def _delete_sets(self, sweep: OldSets) -> None:
         for document in await self._repository.find_old_sets([*self.sets], self.pins.known, sweep):

@@ -191,6 +191,8 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     # Present if the set was taken only to begin a chain. Such sets replace each other if they have
     # the same value, which is the time of the first one.
     series_ms: int | None = None
+    # True if the set doesn't count towards ``snapshots.retain`` (see ``series_of``).
+    is_extra: bool = False
     # When the tables were frozen, which is after ``created_ms``. None without continuous backup.
     cut_ms: int | None = None
     split_from: SplitSource | None = None

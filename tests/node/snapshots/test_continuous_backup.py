@@ -17,9 +17,11 @@ from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import backup_queue, continuous_backup, repository
+from perdure.node.snapshots.generations import read_generations
 from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.restore_points import list_periods
 from perdure.node.snapshots.snapshot_format import manifest_key, set_key
 from perdure.node.snapshots.takeover import survey
 from perdure.storage.object_store import DirectoryStore
@@ -31,10 +33,10 @@ _DOWN = BucketFaults(lost_request=1)
 class Node(SchedulerHarness):
     tasks: tuple[asyncio.Task[None], ...] = ()
 
-    async def restart(self, *, has_backup: bool = True) -> None:
+    async def restart(self, *, has_backup: bool = True, retain: int = 2) -> None:
         await cancel_and_wait(*self.tasks)
         self.has_backup = has_backup
-        parts = [self.reopen(_POLICY), *[self.backup] * has_backup]
+        parts = [self.reopen(_POLICY, retain), *[self.backup] * has_backup]
         self.tasks = tuple(asyncio.ensure_future(each.run()) for each in parts)
         await asyncio.sleep(0.5)
 
@@ -235,6 +237,31 @@ def test_crash_loop_evicts_older_sets_only_after_an_interval() -> None:
         node.life.clock.offset_ms += _POLICY.interval_ms
         await node.restart()
         assert good not in node.scheduler.sets
+
+    play(body)
+
+
+def test_time_between_restarts_is_retained_without_evicting_older_sets() -> None:
+    async def body(node: Node) -> None:
+        await node.restart(retain=4)
+        await node.take_changed(4)
+        older, started = node.scheduler.sets[:3], []
+        for _ in range(5):
+            await node.restart(retain=4)
+            await node.change(2)
+            started.insert(0, node.scheduler.sets[0])
+        kept = [started[0], *started[-2:], *older]
+        assert node.scheduler.sets == kept
+        assert {each.log for each in kept if each != older[0]} <= set(list_increments(node.store))
+        # The only gap is where the extra sets ran out.
+        before, after = list_periods(node.store, read_generations(node.store)[0])
+        assert (before.first_ms, before.last_ms) == (older[-1].state_ms, started[2].created_ms - 1)
+        assert after.first_ms == started[0].state_ms
+
+        await node.take_changed(3)
+        assert node.scheduler.sets[3:] == kept[:3]
+        await node.take_changed()
+        assert len(node.scheduler.sets) == 4
 
     play(body)
 

@@ -105,6 +105,7 @@ def erased(exposure, has_newer_set=True):
 
 SETS = Listing(sets=[saved(3), saved(2), saved(1)])
 SERIES = Listing(sets=[saved(3, 2), saved(2, 2), saved(1)])
+EXTRA = Listing(sets=[replace(saved(n), is_extra=n != 2) for n in (3, 2, 1)])
 PINS = Listing(pins=[pin(1), pin(2, "upgrade")])
 SNAPSHOTS = Listing(objects=listed(manifest, 1, 2, 3, 4, 5), sets=[saved(2)], latest=latest(4))
 DAMAGED = replace(SNAPSHOTS, damaged=listed(document, 1))
@@ -131,6 +132,7 @@ CERTAIN = {
     "recent sets": (SETS, OldSets(3), []),
     "pinned set": (replace(SETS, pins=[pin(1)]), OldSets(1), [document(2)]),
     "replaced set takes no place": (SERIES, OldSets(2), [document(2)]),
+    "extra set takes no place": (EXTRA, OldSets(1), [document(1)]),
     "set that another node retired": (replace(SETS, lost=lost(1)), OldSets(2), [document(1)]),
     "pin about to expire": (PINS, LapsedPins(99), []),
     "expired pin": (PINS, LapsedPins(100), [pinned(2, "upgrade")]),

@@ -65,6 +65,7 @@ class Retention:
         if document.series_ms and any(e.document.series_ms == document.series_ms for e in newer):
             return "replaced"
         # The oldest set is retired just before the next is uploaded.
-        if len(newer) + sum(name > document.name for name in self._lost) >= self._retain - 1:
+        regular = sum(not each.document.is_extra for each in newer)
+        if regular + sum(name > document.name for name in self._lost) >= self._retain - 1:
             return "retired"
         return None
