@@ -93,6 +93,8 @@ SNAPSHOT_REGISTERS_READ_MS = 60_000
 SNAPSHOT_BUSY_WAIT_MS = 15_000
 # How long a repair waits for a record in each partition, which may have no leader.
 SNAPSHOT_TOUCH_MS = 5_000
+# How long a stopping node spends on checking its backup.
+SNAPSHOT_LAST_CHECK_MS = 3_000
 # Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
@@ -227,10 +229,12 @@ class SnapshotScheduler:
         return await asyncio.shield(task)
 
     async def ensure_chain(self) -> None:
-        """Takes the set that continuous backup needs, if it is missing. A failure is logged.
+        """Takes the set that continuous backup needs, if it is missing or has lost objects.
 
-        This keeps retrying while the object store is unavailable, so call it with a timeout.
+        This keeps retrying while the object store is unavailable, so call it with a timeout. A
+        failure is logged.
         """
+        await self._check_chain()
         if self._needs_chain:
             log.info("snapshots.backup.finishing", destination=self.destination)
         while self._needs_chain:
@@ -625,6 +629,25 @@ class SnapshotScheduler:
                 await self._check_members(newest)
             except SnapshotDamaged as error:
                 self._note_damage(error)
+
+    async def _check_chain(self) -> None:
+        """Checks the newest set and its increments, because a stop may be the last chance."""
+        backup, newest = self._ports.backup, self._newest
+        if backup is None or newest is None or newest.log is None or self._needs_chain:
+            return
+        pending = (p.number for p in backup.pending_positions() if p.chain == newest.log.chain)
+        check_tail = partial(check_increments, start=newest.log, end=min(pending, default=0))
+        try:
+            async with asyncio.timeout(SNAPSHOT_LAST_CHECK_MS / 1000):
+                await self._repository.call(partial(check_reachable, document=newest))
+                await self._check_members(newest)
+                await self._repository.call(check_tail)
+        except SnapshotDamaged as error:
+            if newest == self._newest:  # Otherwise, it may just have been retired.
+                self._note_damage(error)
+        except (PerdureError, TimeoutError) as error:
+            reason = str(error) or "the object store is too slow, or can't be reached"
+            log.warning("snapshots.backup.unchecked", reason=reason)
 
     async def _check_members(self, document: SnapshotSet) -> None:
         check = partial(check_member, fingerprint=document.fingerprint)

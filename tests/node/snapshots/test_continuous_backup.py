@@ -21,6 +21,7 @@ from perdure.node.snapshots.generations import read_generations
 from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.restore import find_set, verify_set
 from perdure.node.snapshots.restore_points import list_periods
 from perdure.node.snapshots.snapshot_format import manifest_key, set_key
 from perdure.node.snapshots.takeover import survey
@@ -264,6 +265,29 @@ def test_time_between_restarts_is_retained_without_evicting_older_sets() -> None
         assert len(node.scheduler.sets) == 4
 
     play(body)
+
+
+@pytest.mark.parametrize("part", ["", "packs/", "log/"])
+def test_clean_stop_replaces_lost_objects(part: str) -> None:
+    async def body(node: Node) -> None:
+        await node.change(2)
+        for key in [key for key in node.bucket.objects if part in key]:
+            del node.bucket.objects[key]
+        await node.change()
+        await node.stop()
+        verify_set(node.store, find_set(node.store, None), lambda _: None)
+        node.assert_backed_up()
+
+    play(body)
+
+
+def test_clean_stop_reports_that_it_could_not_check(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(node: Node) -> None:
+        node.store.faults = _DOWN
+        await node.stop()
+
+    play(body)
+    assert "snapshots.backup.unchecked" in caplog.text
 
 
 def test_first_set_does_not_wait_for_garbage_collection() -> None:
