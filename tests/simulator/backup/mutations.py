@@ -134,13 +134,12 @@ MUTATIONS = [
         "retained: no newer set has",
         "an older disk leaves the backup alone",
         patch.object(Ownership, "_find_conflict", lambda *_: None),
-        first_seed=0,
     ),
     Mutation(
         "retained: an older generation",
         "a finished erasure is traced beyond the direct predecessor",
         patch.object(erasure_history, "_find_origin", _look_back_once),
-        first_seed=0,
+        first_seed=36,
     ),
     Mutation(
         "saved",
@@ -151,5 +150,6 @@ MUTATIONS = [
         "exact-restore",
         "a restore stops at the requested time",
         patch.object(Tail, "stop_at", lambda *_: None),
+        first_seed=16,
     ),
 ]
