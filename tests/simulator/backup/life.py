@@ -63,7 +63,7 @@ class Life:
 
     async def run_to_completion(self) -> None:
         """Lets all work finish without faults, and checks the ledger and the idle node."""
-        world, store = self._world, self.process.store
+        world = self._world
         await self._start()
         await asyncio.sleep(35)  # Timers are late if the clock was set back.
         if world.erasing is not None:
@@ -72,9 +72,7 @@ class Life:
         transfers = (name for name in self._history.acknowledged if name.startswith("transfer"))
         await check_ledger(self.process.client, transfers)
         await asyncio.sleep(20)
-        store.requested.clear()
-        await asyncio.sleep(10)
-        require(not store.requested, "idle-is-free", f"an idle node requested {store.requested}")
+        await self._check_idle()
         for secret in world.erased:  # By now, even the increments that arrived late must be gone.
             found = {key for key in world.destination.search(secret) if LOG_PREFIX in key}
             require(not found, "erasure", f"{secret} has returned in {found}")
@@ -99,6 +97,16 @@ class Life:
         await self._sample()
         if self.process.backup is not None and self._faults_end_at < began + timeout_s / 2:
             self.samples[-1].promised["clean-stop"] = self._history.present
+
+    async def _check_idle(self) -> None:
+        store = self.process.store
+        objects, requested = dict(store.bucket.objects), store.requested
+        requested.clear()
+        await asyncio.sleep(10)
+        if self._config.snapshots.interval_ms == 10_000:  # One check of the newest set is due.
+            requested = [key for key in requested if LOG_PREFIX in key or requested.count(key) > 1]
+        require(not requested, "idle-is-free", f"an idle node requested {requested}")
+        require(store.bucket.objects == objects, "idle-is-free", "an idle node changed the store")
 
     async def _repeat(self, action: Callable[[], Awaitable[None]], pause_s: float) -> None:
         while True:
