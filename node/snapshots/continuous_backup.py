@@ -172,8 +172,8 @@ class ContinuousBackup:
             log.error(
                 "snapshots.backup.incomplete",
                 missing=f"the last {format_duration(lag_ms)}",
-                advice="keep the data directory. Unless a restored node has replaced this one, "
-                "start it again to complete the backup",
+                advice="keep the data directory. Unless another copy has taken over the backup, "
+                "start the node again to complete it",
             )
 
     def _check_registers(self) -> None:
