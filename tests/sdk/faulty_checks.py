@@ -9,21 +9,22 @@ import logging
 import sys
 from collections import Counter, defaultdict
 
-from tests.sdk.faulty_runs import play, play_cuts, read_recording
+from msgspec.structs import replace
+from tests.sdk.faulty_runs import SIGNAL, play, play_cuts, read_recording
 
-from perdure.proto.frames import MessageType
+from perdure.proto.frames import MessageType, is_command
 from perdure.proto.runs import Ending, decode_ending
-from perdure.sdk.protocol import wire
+from perdure.sdk.protocol import commands, wire
 
 _ENDING = 1000  # its field number in the output
 
 
 def find_violations(earlier, run):
     """Yields the rules that a run breaks. ``earlier`` is the same run on an earlier release."""
-    outcome = run.outcome
-    if _has_regressed(earlier.outcome, outcome):
+    outcome, (expected, *cuts) = run.outcome, _list_expected_outcomes(earlier, run)
+    if _has_regressed(expected, outcome):
         yield "a correct run keeps its result and effects"
-    if earlier.cuts and any(map(_is_cut_worse, earlier.cuts, play_cuts(earlier))):
+    if cuts and any(map(_is_cut_worse, cuts, play_cuts(earlier))):
         yield "old journals continue"
     # Without an output, the server has ended the invocation, and flags it itself.
     if outcome.refunds == "lost" and MessageType.OUTPUT_COMMAND in dict(run.journal):
@@ -36,11 +37,49 @@ def find_violations(earlier, run):
         yield "a bulk retry learns of bookings that stand"
 
 
+def _list_expected_outcomes(earlier, run):
+    """Returns the earlier outcomes after continuing from no entry, the first one, and so on.
+
+    In 0.8.0, a saga could take a cancellation from its future, which erased its retryable error and
+    let another task's error end the run. Such a handler now keeps failing, and ends as cancelled,
+    unless the old journal already contains the refund that the saga adopted.
+    """
+    outcomes = [earlier.outcome, *earlier.cuts]
+    keeps_failing = _read_ending(run.journal).has_missed_cancel
+    if not (keeps_failing and earlier.outcome.end.startswith("failed")):
+        return outcomes
+    if (refund := _find_adopted_refund(earlier.journal)) is None:
+        return outcomes
+    return [
+        replace(each, is_cancellable=True) if length <= refund and each == earlier.outcome else each
+        for length, each in enumerate(outcomes)
+    ]
+
+
+def _find_adopted_refund(journal):
+    """Returns the index of a handler's own refund that a cancellation turned into a saga's."""
+    kinds = [kind for kind, _ in journal]
+    before_cancel = kinds[: kinds.index(SIGNAL)] if SIGNAL in kinds else []
+    compensations = {number for _, number in _read_ending(journal).undone}
+    indexes = (index for index, kind in enumerate(before_cancel) if is_command(kind))
+    for number, index in enumerate(indexes):
+        command = commands.Command(*journal[index])
+        is_own_refund = commands.starts(command, "undo") and not commands.is_compensation(command)
+        if is_own_refund and number in compensations:
+            return index
+    return None
+
+
+def _read_ending(journal):
+    output = dict(journal).get(MessageType.OUTPUT_COMMAND, b"")
+    return decode_ending(dict(wire.fields(output)).get(_ENDING, b"")) or Ending()
+
+
 def _looks_undone(journal):
     """Returns whether a run's output reports nothing that keeps a bulk retry from repeating it."""
-    if (output := dict(journal).get(MessageType.OUTPUT_COMMAND)) is None:
+    if MessageType.OUTPUT_COMMAND not in dict(journal):
         return False  # the run counts as unverified
-    ending = decode_ending(dict(wire.fields(output)).get(_ENDING, b"")) or Ending()
+    ending = _read_ending(journal)
     reports = ending.succeeded_sagas, ending.skipped_compensations, ending.failed_compensations
     return not any(reports)
 

@@ -27,7 +27,7 @@ from perdure.sdk.protocol import wire
 
 ACTIONS = ("fix", "cancel", "cancel, fix", "cancel early")
 _CALLS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
-_SIGNAL, _STEP_RESULT = 0xFBFF, 0x8011
+SIGNAL, _STEP_RESULT = 0xFBFF, 0x8011
 _FAILURES_MAX = 4
 _ATTEMPTS_MAX = 300
 
@@ -39,7 +39,7 @@ class Outcome(msgspec.Struct, array_like=True):
     effects: list[str]
     has_repeats: bool
     has_bookings: bool  # that haven't been refunded
-    is_cancellable: bool  # it is stuck, but the server would end it as cancelled
+    is_cancellable: bool  # it may end as cancelled instead, such as after a mismatch
 
     @property
     def has_ended(self):
@@ -129,7 +129,7 @@ class _Server(SimulatedServer):
 
     def list_since_cancel(self):
         kinds = [kind for kind, _ in self.journal]
-        return self.journal[kinds.index(_SIGNAL) :] if _SIGNAL in kinds else []
+        return self.journal[kinds.index(SIGNAL) :] if SIGNAL in kinds else []
 
     @property
     def has_pending_cancel(self):

@@ -176,6 +176,26 @@ def test_cancellation_reaches_the_saga_that_was_open(refunds_itself):
     assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
 
 
+def test_replay_follows_a_handler_from_its_own_refund_to_another_compensation():
+    async def main() -> None:
+        try:
+            await sell("tea", fails=True)
+        except KeyError:
+            await refund("tea")
+            with suppress(TerminalError):
+                async with Saga() as saga:
+                    saga.undo(refund, "deposit")
+                    raise TerminalError("sold out") from None
+            raise
+
+    order = Order(main)
+    assert "KeyError" in order.proceed()
+    order.cancel_between_attempts()
+    assert order.proceed() is None
+    assert order.list_calls() == ["charge tea", "refund tea", "refund deposit"]
+    assert order.list_commands()[-2:] == [_REPORT, _CANCELLED]
+
+
 def test_replay_follows_a_cancellation_that_no_command_separates_from_the_error():
     async def main() -> None:
         async with Saga() as saga:
