@@ -538,6 +538,9 @@ STEP_WAIT_MS = 1_000
 # After this many consecutive failures in a pool, even a short retry delay is treated as long: the
 # worker leaves it to the server, which in turn releases the slots. Brief faults cost no queueing.
 POOLED_QUICK_RETRIES_MAX = 5
+# How long such a retry may wait for concurrent steps to fail too, so that the slots can be
+# released. This equals the longest delay of the default retry policy.
+POOLED_SIBLING_WAIT_MS_MAX = 60_000
 # The shutdown grace period for running steps.
 STEP_GRACE_MS = 30_000
 # A cancelled step that hasn't ended after this long is abandoned, because a later step may be what

@@ -7,7 +7,12 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Protocol
 
-from perdure.core.limits import POOLED_QUICK_RETRIES_MAX, STEP_PROGRESS_MS, STEP_WAIT_MS
+from perdure.core.limits import (
+    POOLED_QUICK_RETRIES_MAX,
+    POOLED_SIBLING_WAIT_MS_MAX,
+    STEP_PROGRESS_MS,
+    STEP_WAIT_MS,
+)
 from perdure.sdk.errors import RetryLater
 from perdure.sdk.protocol import wire
 from perdure.sdk.retries import Retry
@@ -65,6 +70,9 @@ class RetryDelays:
         self._deferred: dict[WaitingStep, Callable[[], None]] = {}  # another subset
         self._may_retry = asyncio.Event()  # set when both subsets become empty
         self._is_update_due = False
+        # The start times of retries whose failure would release pool slots, by completion ID.
+        self._retried_at_ms: dict[int, int] = {}
+        self._longest_retry_ms = 0  # the longest that such a retry has taken to fail
 
     async def pause(self, step: WaitingStep, error: BaseException) -> None:
         """Pauses the invocation once its other steps have ended or are backing off.
@@ -111,9 +119,13 @@ class RetryDelays:
         if (reason := error) is None:
             wait_s = (step.retry_at_ms - attempt.clock.now_ms()) / 1000
             reason = NotDue(0, f"step {step.name} is waiting for its next attempt")
+        if (retried_at_ms := self._retried_at_ms.pop(step.completion, None)) is not None:
+            duration_ms = attempt.clock.now_ms() - retried_at_ms
+            self._longest_retry_ms = max(self._longest_retry_ms, duration_ms)
         with self._waiting(step, reason):
             if error is not None or wait_s > 0:
                 await attempt.steps.hooks.back_off(wait_s, step.retry, step.failed_attempts)
+            await self._wait_for_failing_siblings()
             while self._pausing or self._deferred:
                 await self._may_retry.wait()
             if attempt.journal.is_pooled:
@@ -124,6 +136,31 @@ class RetryDelays:
                 await asyncio.sleep(STEP_PROGRESS_MS / 1000)
             if attempt.is_draining:
                 await asyncio.Event().wait()  # blocks until the attempt ends and cancels this task
+        if attempt.journal.is_pooled and step.failed_attempts + 1 >= POOLED_QUICK_RETRIES_MAX:
+            self._retried_at_ms[step.completion] = attempt.clock.now_ms()
+
+    async def _wait_for_failing_siblings(self) -> None:
+        """Postpones a retry, because attempts that always overlap would never release the slots."""
+        left_ms = POOLED_SIBLING_WAIT_MS_MAX
+        while (wait_ms := min(self._find_sibling_wait_ms(), left_ms)) > 0:
+            left_ms -= wait_ms
+            await asyncio.sleep(wait_ms / 1000)
+
+    def _find_sibling_wait_ms(self) -> int:
+        """Returns how much longer it is worth waiting for all running steps to fail.
+
+        A retry that takes twice as long as the failed ones may have recovered or hung, so nothing
+        waits for it any longer.
+        """
+        if not (self._retried_at_ms and self._should_leave_pools()):
+            return 0
+        steps = self._attempt.steps
+        self._retried_at_ms = retries = {
+            id: at_ms for id, at_ms in self._retried_at_ms.items() if steps.is_running(id)
+        }
+        if not retries or len(retries) + len(self._errors) < steps.running_count:
+            return 0
+        return min(retries.values()) + 2 * self._longest_retry_ms - self._attempt.clock.now_ms()
 
     async def _wait_for_permit(self, step: WaitingStep, error: BaseException | None) -> None:
         reason = error or NotDue(0, f"step {step.name} is waiting for a pool's rate limit")

@@ -132,6 +132,9 @@ class StepTable:
         """
         return self._held
 
+    def is_running(self, completion: int) -> bool:
+        return completion in self._running
+
     def add(self, step: Step) -> None:
         """Schedules a step to start once all of the handler's tasks are waiting.
 

@@ -42,6 +42,12 @@ MUTATIONS = [
         4,
     ),
     Mutation(
+        "a retry waits for siblings that keep failing",
+        "sdk.runtime.retry_delays.POOLED_SIBLING_WAIT_MS_MAX",
+        0,
+        11117,
+    ),
+    Mutation(
         "a job that keeps failing leaves its pool",
         "node.invoker.retries.POOLED_QUICK_RETRIES_MAX",
         inf,

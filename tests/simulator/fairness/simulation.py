@@ -58,8 +58,7 @@ def generate(seed: int) -> Scenario:
         delay_s=dice.uniform(0.001, 0.9) if is_local else dice.uniform(2.5, 4),
         style=style,
         is_service_limit=dice.random() < 0.5,
-        # A rate limit staggers concurrent steps, and a job keeps its slot while any step runs.
-        has_rate=dice.random() < 0.25 and style != "gather",
+        has_rate=dice.random() < 0.25,
     )
 
 
