@@ -91,6 +91,7 @@ class EngineInTest:
         self.unretained = dict[str, Result]()  # results that the engine has discarded, by ID
         # Returns whether an invocation is backing off for a step that doesn't seem endless.
         self.has_finite_retries: Callable[[str], bool] = lambda _: False
+        self.has_endless_step = False
         self.calls = Counter[str]()  # the attempts of each handler
 
     async def open(self, link: ServiceLink) -> None:
@@ -298,7 +299,10 @@ class EngineInTest:
                 return True
         # Schedules never finish, so they only run while time advances by a limited amount.
         next_event_ms = _next_event_at_ms(
-            self._node.node.partitions, self._is_endless, has_schedules=self._until_ms is not None
+            partitions,
+            self._is_endless,
+            has_schedules=self._until_ms is not None,
+            has_endless_step=self.has_endless_step,
         )
         moments = (next_event_ms, self._pauses[0] if self._pauses else None)
         due_ms = min((moment for moment in moments if moment is not None), default=None)
@@ -334,14 +338,17 @@ def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}
 
 
-def _next_timer_at_ms(local: LocalPartition, is_endless: _IsEndless) -> int | None:
+def _next_timer_at_ms(
+    local: LocalPartition, is_endless: _IsEndless, has_endless_step: bool
+) -> int | None:
     """Returns the time of the next timer, ignoring endless retries of invocations in pools."""
     store, skipped = local.processor.store, 0
     while keys := store.timers.earliest(skipped + 1)[skipped:]:
         due_ms, kind, id, _ = split_timer_key(keys[0])
         row = store.invocations.get(id) if kind == TimerKind.RETRY else None
         is_skipped = isinstance(row, Queued) and is_endless(id, row.failures)
-        if kind == TimerKind.POOLS_DUE and skipped:
+        # A step's retry that is already due waits in its pool, without a timer of its own.
+        if kind == TimerKind.POOLS_DUE and (skipped or has_endless_step):
             is_skipped = not _may_need_pools(local, is_endless)
         if not is_skipped:
             return due_ms if skipped else local.leader.timers.next_at_ms
@@ -359,7 +366,11 @@ def _may_need_pools(local: LocalPartition, is_endless: _IsEndless) -> bool:
 
 
 def _next_event_at_ms(
-    partitions: Iterable[LocalPartition], is_endless: _IsEndless, *, has_schedules: bool
+    partitions: Iterable[LocalPartition],
+    is_endless: _IsEndless,
+    *,
+    has_schedules: bool,
+    has_endless_step: bool,
 ) -> int | None:
     """Returns the time of the next durable timer or retry, or None if there isn't one.
 
@@ -368,7 +379,7 @@ def _next_event_at_ms(
     """
     moments = list[int | None]()
     for local in partitions:
-        moments.append(_next_timer_at_ms(local, is_endless))
+        moments.append(_next_timer_at_ms(local, is_endless, has_endless_step))
         moments += [
             session.next_retry_at_ms
             for session in local.leader.invoker.sessions()

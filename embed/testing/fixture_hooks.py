@@ -44,6 +44,7 @@ class FixtureHooks(StepHooks):
         text = None
         if _is_endless(retry, failures):
             text = f"step {step} has failed {failures} times: {describe_error(error)}"
+            self._engine.has_endless_step = True
         self._waiting[invocation_id][step] = text
 
     async def back_off(self, seconds: float, retry: Retry, failures: int) -> None:
