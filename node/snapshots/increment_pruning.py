@@ -27,17 +27,18 @@ def list_increments(store: ObjectStore) -> list[ChainPosition]:
 
 
 def find_old_increments(
-    store: ObjectStore, stored: Sequence[ListedObject], recent: Sequence[SnapshotSet]
-) -> list[str]:
-    """Returns the keys in ``stored`` that follow no recent set.
+    store: ObjectStore, stored: Sequence[ListedObject], recent: Sequence[SnapshotSet], kept: int
+) -> tuple[list[str], bool]:
+    """Returns the keys in ``stored`` that follow no recent set, and whether the listing was stale.
 
     This process must have saved the first set in ``recent``, which is the newest.
     """
-    sweep = OldIncrements(oldest=recent[-1].name, last_saved=recent[0].name)
+    sweep = OldIncrements(oldest=recent[-1].name, last_saved=recent[0].name, kept=kept)
     listing = Listing(objects=stored, sets=recent)
     if not plan_deletions(listing, sweep).keys:
-        return []
-    return select_keys(add_sets(store, recent[0].fingerprint, listing), sweep)
+        return [], False
+    listing = add_sets(store, recent[0].fingerprint, listing)
+    return select_keys(listing, sweep), sweep.last_saved in listing.unlisted
 
 
 def has_erased_data(

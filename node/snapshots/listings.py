@@ -47,6 +47,7 @@ def add_sets(store: ObjectStore, fingerprint: str, listing: Listing) -> Listing:
         listing,
         sets=sorted((known | stored).values(), key=lambda each: each.name, reverse=True),
         lost=frozenset(known.keys() - stored.keys()),
+        unlisted=frozenset(stored.keys() - dict(listed).keys()),
         damaged=[item for name, item in listed if name in damaged and name not in known],
     )
 

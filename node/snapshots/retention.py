@@ -16,7 +16,7 @@ import msgspec
 from perdure.node.snapshots.erasure_history import Exposure
 from perdure.node.snapshots.increment_format import increment_key, parse_increment_key
 from perdure.node.snapshots.pins import holds_erased_data, lapsed_pins
-from perdure.node.snapshots.policy import find_orphans
+from perdure.node.snapshots.policy import find_orphans, newest_sets
 from perdure.node.snapshots.snapshot_format import (
     ChainPosition,
     Latest,
@@ -51,6 +51,8 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     sets: Sequence[SnapshotSet] = ()
     # The names of the remembered sets that can no longer be read.
     lost: frozenset[str] = frozenset()
+    # The names of the remembered sets that can be read, but that the store didn't list.
+    unlisted: frozenset[str] = frozenset()
     # The documents of sets and pins whose content is unknown.
     damaged: Sequence[ListedObject] = ()
     pins: Sequence[Pin] = ()
@@ -102,9 +104,11 @@ class UnusedPacks(msgspec.Struct, frozen=True):
 class OldIncrements(msgspec.Struct, frozen=True, kw_only=True):
     """Increments that follow no recent set."""
 
-    # The names of the oldest recent set, and of the last set that this process saved.
+    # The names of the oldest recent set that this process knows, and of the last that it saved.
     oldest: str
     last_saved: str
+    # How many regular sets are recent. The listing may reveal some that precede ``oldest``.
+    kept: int
 
 
 class ExpiredGeneration(msgspec.Struct, frozen=True, kw_only=True):
@@ -285,12 +289,15 @@ def _manifest_of(member: SetMember) -> str:
 
 
 def _plan_increments(listing: Listing, sweep: OldIncrements) -> Plan:
-    keys = _find_strays(listing, [each for each in listing.sets if each.name >= sweep.oldest])
+    oldest = min([sweep.oldest, *(each.name for each in newest_sets(listing.sets, sweep.kept))])
+    keys = _find_strays(listing, [each for each in listing.sets if each.name >= oldest])
     newest = next((each.name for each in listing.sets if each.name not in listing.lost), None)
     if newest != sweep.last_saved:
         return _withhold(keys, f"this node's set {sweep.last_saved} isn't the newest in the store")
+    if newest in listing.unlisted:  # The listing is stale, so it may hide earlier sets too.
+        return _withhold(keys, f"the store doesn't list the set {newest} yet")
     for item in listing.damaged:
-        if (parse_set_key(item.key) or "") >= sweep.oldest:
+        if (parse_set_key(item.key) or "") >= oldest:
             return _withhold(keys, f"{item.key} is damaged")
     return Plan(keys)
 

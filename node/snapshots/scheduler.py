@@ -598,8 +598,10 @@ class SnapshotScheduler:
         self._is_pruning_due = False
         stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX)))
         if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
-            find = partial(find_old_increments, stored=stored, recent=self._recent)
-            unused = await self._repository.call(find)
+            kept = max(RECENT_SETS_MIN, self.retain)
+            find = partial(find_old_increments, stored=stored, recent=self._recent, kept=kept)
+            unused, is_stale = await self._repository.call(find)
+            self._is_pruning_due |= is_stale  # The listing may be just as stale after the next set.
             await self._repository.call(partial(delete_increments, keys=unused))
 
     async def _delete_erased_increments(self, lsns: Mapping[int, int]) -> bool:

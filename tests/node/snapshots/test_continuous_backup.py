@@ -18,7 +18,12 @@ from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import backup_queue, continuous_backup, repository
 from perdure.node.snapshots.generations import read_generations
-from perdure.node.snapshots.increment_format import Increment, decode_increment, increment_key
+from perdure.node.snapshots.increment_format import (
+    Increment,
+    chain_name,
+    decode_increment,
+    increment_key,
+)
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.restore import find_set, verify_set
@@ -336,6 +341,31 @@ def test_erasure_waits_for_an_upload_from_before_it() -> None:
         await asyncio.sleep(0.1)
         assert await node.scheduler.delete_before(erased)
         assert all(r.lsn > erased[r.partition] for each in node.increments() for r in each.records)
+
+    play(body)
+
+
+def test_pruning_waits_for_a_listing_that_shows_the_sets(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(node: Node) -> None:
+        hidden = await node.take_changed()
+        await node.change(2)
+        node.store.put(increment_key(stray := replace(hidden.log, chain=chain_name(0, 0, 0))), b"")
+        stored, list_all = set(list_increments(node.store)), node.store.list
+        assert hidden.log in stored
+
+        def list_without_sets(*arguments):
+            return (each for each in list_all(*arguments) if not each.key.startswith("sets/"))
+
+        with monkeypatch.context() as patch:
+            patch.setattr(node.store, "list", list_without_sets)
+            await node.restart()
+            await asyncio.sleep(5)
+        assert set(list_increments(node.store)) == stored
+        await asyncio.sleep(2)
+        assert {stray, hidden.log} & set(list_increments(node.store)) == {hidden.log}
+        await node.take_changed()
+        await asyncio.sleep(2)
+        assert hidden.log not in list_increments(node.store)
 
     play(body)
 

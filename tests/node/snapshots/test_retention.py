@@ -124,7 +124,9 @@ DAMAGED_PIN = replace(FOLDER, damaged=listed(pinned, 1))
 INCREMENTS = [increment(1), increment(2)]
 EVERYTHING = [document(2), manifest(2), pack(2), *INCREMENTS]
 EVICTED = EvictedSnapshots([member(1), member(2)])
-RECENT = OldIncrements(oldest=saved(2).name, last_saved=saved(3).name)
+RECENT = OldIncrements(oldest=saved(2).name, last_saved=saved(3).name, kept=2)
+RESTARTED = replace(RECENT, oldest=saved(3).name)
+STALE = replace(LOG, unlisted=frozenset({saved(3).name}))
 EXPIRED = ExpiredGeneration(replaced_ms=0, now_ms=GENERATION_RETENTION_MS, has_newer_set=True)
 
 CERTAIN = {
@@ -147,6 +149,10 @@ CERTAIN = {
     "unused packs": (replace(PACKS, packs=PINNED.packs), UnusedPacks(), [pack(1)]),
     "unpublished packs": (replace(PACKS, latest=None), UnusedPacks(), []),
     "pins retain no increments": (LOG, RECENT, [increment(1)]),
+    "recent set was hidden at startup": (LOG, RESTARTED, [increment(1)]),
+    "extra set was hidden at startup": (replace(LOG, sets=EXTRA.sets), RESTARTED, []),
+    "revealed set displaces no known one": (LOG, replace(RECENT, oldest=saved(1).name), []),
+    "strays before the only set": (replace(LOG, sets=[saved(3)]), RESTARTED, INCREMENTS),
     "old damage retains none": (replace(LOG, damaged=listed(document, 0)), RECENT, [increment(1)]),
     "generation about to expire": (FOLDER, replace(EXPIRED, replaced_ms=1), []),
     "expired generation": (FOLDER, EXPIRED, EVERYTHING),
@@ -164,6 +170,12 @@ DOUBTFUL = {
     "orphans around a damaged set": (DAMAGED, OrphanedSnapshots(LATER), [manifest(3)]),
     "unreadable manifest": (replace(PACKS, packs={manifest(1): None}), UnusedPacks(), [pack(2)]),
     "another writer's set": (replace(LOG, sets=[saved(4), *LOG.sets]), RECENT, []),
+    "earlier sets are still hidden": (replace(STALE, sets=[saved(3)]), RESTARTED, []),
+    "set of another chain is still hidden": (
+        replace(STALE, sets=[saved(3), replace(saved(1), log=None)]),
+        replace(RECENT, oldest=saved(1).name),
+        [],
+    ),
     "own set is lost": (replace(LOG, lost=lost(3)), RECENT, []),
     "recent set is damaged": (replace(LOG, damaged=listed(document, 4)), RECENT, []),
     "damaged pin": (DAMAGED_PIN, EXPIRED, []),
