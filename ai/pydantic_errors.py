@@ -75,7 +75,7 @@ def decode_error(recorded: dict[str, Any]) -> Exception:
     return StepFailed(f"{recorded['class']}: {message}")
 
 
-class _FallbackFailed(RebuiltError, FallbackExceptionGroup, StepFailed):  # type: ignore[misc]
+class _FallbackFailed(RebuiltError, FallbackExceptionGroup, StepFailed):
     """The errors of all fallback models, which a handler can also catch as a failed step."""
 
     message = ""  # replaces the group's read-only attribute

@@ -93,7 +93,7 @@ class Handler(Generic[P, R]):
     _definitions: "Definitions | None" = None
     has_middleware = True  # False for the test fixture's own handlers
     _has_checked_options = False  # true once options have been checked against an older server
-    _method: "Method[Any, ..., Any] | None" = None  # its declaration in an object or workflow
+    _method: object = None  # the ``Method`` that declares it in an object or workflow
 
     if not TYPE_CHECKING:  # type checkers report these mistakes statically
         delay = MistakenAttribute(_USE_SEND)

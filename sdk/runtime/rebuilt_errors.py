@@ -3,7 +3,7 @@
 import json
 import sys
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 from perdure.sdk.errors import StepFailed
 
@@ -43,7 +43,7 @@ def rebuild_error(failure: StepFailed, state: str) -> StepFailed:
         if not (isinstance(base, type) and issubclass(base, Exception)):
             continue
         try:
-            kind = _combine(base, failure.exception_type.rpartition(".")[2])
+            kind = _combine(cast("type", base), failure.exception_type.rpartition(".")[2])
             error: StepFailed = kind.__new__(kind)
         except TypeError:
             continue  # the class is final, or needs arguments
