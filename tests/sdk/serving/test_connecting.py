@@ -143,7 +143,7 @@ def test_process_is_disconnected_when_its_key_is_revoked(
             assert node.admin("DELETE", "/perdure/keys/service").status == 204
             wait_for(node.node.programs.processes.all, lambda found: not found)
     finally:
-        node.stop()
+        node.stop(is_clean=True)  # the worker may have been killed while reconnecting
 
 
 def test_worker_that_ignores_checks_stays_connected_until_its_key_is_rotated(tmp_path, monkeypatch):
