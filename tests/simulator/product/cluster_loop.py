@@ -31,6 +31,7 @@ _PERIODIC = frozenset(
         "TableComparer.run",
         "WorkerWatch.run",
         "_Wakeup.wait",
+        "StallWatch.run",
         "watch_silence.<locals>.check",
     }
 )

@@ -229,7 +229,7 @@ _CALLS = [
     Mutation(
         "pools-limit-rates",
         "the backlog of a returning host is rate limited",
-        patch.object(pools, "is_rate_limited", _returning(False)),
+        patch.multiple(pools, FAIR_RETRIES=float("inf"), is_rate_limited=_returning(False)),
         _scenario(s.Call(1, "metered", host="late"), s.Start(copies=5)),
     ),
     Mutation(
