@@ -1,5 +1,6 @@
 """Snapshots that leave the node encrypted: taken by a node, and restored with the same keys."""
 
+import json
 from base64 import b64encode
 from pathlib import Path
 
@@ -37,7 +38,9 @@ def test_sealed_snapshots_are_taken_and_restored(tmp_path: Path) -> None:
         assert taken.status < 300, taken
     finally:
         node.stop()
-    contents = [read_unpacked(path) for path in bucket.rglob("*") if path.is_file()]
+    claim = bucket / "chain.json"  # unencrypted, because it must outlive every key
+    assert sorted(json.loads(claim.read_bytes())) == ["chain", "fingerprint", "format"]
+    contents = [read_unpacked(path) for path in set(bucket.rglob("*")) - {claim} if path.is_file()]
     assert len(contents) > 3
     assert not any(b"Keyed" in each or b"fingerprint" in each for each in contents)
 
