@@ -39,7 +39,7 @@ SECTIONS = {
     },
     "Services": {
         "deployments": "Register and manage deployments.",
-        "services": "Inspect and configure services.",
+        "services": "Inspect, configure and pause services.",
         "workers": "Inspect connected workers.",
         "limits": "Manage concurrency limits, rate limits and batching.",
     },

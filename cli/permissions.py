@@ -65,6 +65,7 @@ PERMISSIONS = {
     "invocations resume": "`act`",
     "invocations retry": "`act`",
     "invocations signal": "`complete`",
+    "invocations start": "`act`",
     "invocations stream": "`read`",
     "invocations watch": "`look`",
     "kafka-clusters create": "`own`",

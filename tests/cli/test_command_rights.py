@@ -49,6 +49,7 @@ USES = {
     "invocations purge-journal": (f"{ID} --yes",),
     "invocations pause": (ID,),
     "invocations resume": (ID,),
+    "invocations start": (ID,),
     "invocations move": (ID,),
     "invocations rerun": (ID,),
     "invocations retry": (ID,),

@@ -20,7 +20,9 @@ def test_only_flags_without_a_counterpart_differ_from_those_of_up() -> None:
     of_run = {each.option_strings[0] for each in actions if each.option_strings}
     assert _flags(server) <= _flags(up)
     assert _flags(dev) - _flags(up) == {"--memory", "--no-reload"}
-    assert of_run - _flags(up) == {*("-h", "--port", "--connect", "--name", "--version", "--zone")}
+    assert of_run - _flags(up) == {
+        *("-h", "--port", "--connect", "--name", "--version", "--zone", "--ready-address")
+    }
 
 
 @pytest.mark.parametrize(

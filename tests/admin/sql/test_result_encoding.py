@@ -131,7 +131,7 @@ def test_invalid_request_bodies(server: PopulatedNode) -> None:
 def test_tables_and_columns_match_schema(server: PopulatedNode) -> None:
     rows = server.rows("show tables")
     public = {row["table_name"] for row in rows if row["table_schema"] == "public"}
-    assert public == set(TABLES) and len(public) == 26
+    assert public == set(TABLES) and len(public) == 27
     for name, columns in TABLES.items():
         described = server.rows(f"describe {name}")
         assert [row["column_name"] for row in described] == list(columns)
