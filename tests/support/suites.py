@@ -36,6 +36,7 @@ _MODULES = {
     "tests/conformance/*": Suite.ALL,  # observes the server through SQL
     "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
+    "tests/node/sources/test_kafka_loops.py": Suite.ALL,
     "tests/storage/test_object_store.py": Suite.ALL,
     "tests/libraries/*": Suite.ALL,
     "tests/ai/*": Suite.ALL,
