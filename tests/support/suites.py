@@ -34,9 +34,11 @@ _MODULES = {
     "tests/admin/api/test_kafka.py": Suite.ALL,
     "tests/admin/sql/*": Suite.ALL,
     "tests/conformance/*": Suite.ALL,  # observes the server through SQL
+    "tests/engine/test_incomplete_sagas.py": Suite.ALL,
     "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
     "tests/node/sources/test_kafka_loops.py": Suite.ALL,
+    "tests/sdk/steps/test_lost_responses.py": Suite.ALL,
     "tests/storage/test_object_store.py": Suite.ALL,
     "tests/libraries/*": Suite.ALL,
     "tests/ai/*": Suite.ALL,
