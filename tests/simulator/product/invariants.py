@@ -994,11 +994,12 @@ def pools_limit_rates(history: History) -> Verdicts:
 )
 def backfills_run_in_turn(history: History) -> Verdicts:
     steps = [step for step in history.ledger.executions if step.token == SCHEDULED_TOKEN]
-    if history.find(Kind.DEPLOYING, Kind.PAUSING_SERVICE):  # a deadline may pass in the meantime
-        return
+    paused = {event.detail for event in history.find(Kind.PAUSING_SERVICE)}
+    may_miss_deadline = bool(history.find(Kind.DEPLOYING)) or "Jobs" in paused
     for event in history.find(Kind.BACKFILLED):
         is_in_turn = all(first.ended <= second.began for first, second in combinations(steps, 2))
-        yield is_in_turn and sum(step.is_complete for step in steps) == event.detail, steps
+        is_complete = sum(step.is_complete for step in steps) == event.detail
+        yield is_in_turn and (is_complete or may_miss_deadline), steps
 
 
 # --- Stored data ----------------------------------------------------------------------------------
