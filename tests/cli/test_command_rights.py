@@ -251,6 +251,7 @@ def test_documented_permissions_match_requests(
     services: list[object] = []  # `check` runs in this process, with those of other tests
     monkeypatch.setattr(app, "declared", services)
     monkeypatch.setattr(handlers, "declared", services)
+    monkeypatch.chdir(tmp_path)  # or `reload` would find the workers of other tests
     admin.documents = AnyResponse()
     for file, text in FILES.items():
         (tmp_path / file).write_text(text)

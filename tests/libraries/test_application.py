@@ -73,7 +73,7 @@ def run_command(server, *words):
     """Runs the command line, which finds the server's local socket in its data directory."""
     environment = os.environ | {"PERDURE_BASE_DIR": str(server.base_dir)}
     command = [sys.executable, "-m", "perdure", *words]
-    return subprocess.check_output(command, env=environment, text=True)
+    return subprocess.check_output(command, cwd=server.base_dir, env=environment, text=True)
 
 
 def read_events(receiver):

@@ -68,6 +68,7 @@ def node(tmp_path):
 
 def test_operator_pauses_deploys_and_resumes(node, tmp_path, capsys, monkeypatch):
     terminal = Terminal(capsys, monkeypatch)
+    monkeypatch.chdir(tmp_path)  # or `reload` would find the workers of other tests
 
     def run(command):
         result = terminal.type(*command.split(), "--admin-url", node.admin_url)
