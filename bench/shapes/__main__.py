@@ -1,7 +1,8 @@
 """``python -m bench.shapes``: runs workloads at several sizes, and compares their costs.
 
 Each shape runs under ``perdure up`` with one worker. Memory is anonymous memory, and CPU time is
-that of server and worker together. The exit code is 1 if a shape fails or misses a target.
+that of server and worker together. A stall is the CPU time for which an event loop was blocked.
+The exit code is 1 if a shape fails or misses a target.
 """
 
 import argparse
@@ -15,7 +16,8 @@ from bench.loadgen import Generator
 from bench.processes import BenchFailed
 from bench.shapes import deploys, many, stored, waiting
 from bench.shapes.node import Nodes
-from bench.shapes.shape import report
+from bench.shapes.shape import measure, report
+from bench.shapes.stalls import Stalls
 from bench.systems.program import Program, ProgramInCluster, ReferenceProgram
 
 SHAPES = waiting.SHAPES | stored.SHAPES | many.SHAPES | deploys.SHAPES
@@ -60,7 +62,9 @@ def _parse() -> argparse.Namespace:
 
 def _run(options: argparse.Namespace, folder: Path) -> int:
     generator = Generator()
-    nodes = Nodes(folder, generator, options.system, options.due_in)
+    nodes = Nodes(
+        folder, generator, options.system, options.due_in, None if options.reference else Stalls()
+    )
     missed = []
     try:
         for name in options.shapes:
@@ -68,7 +72,7 @@ def _run(options: argparse.Namespace, folder: Path) -> int:
             sizes = sorted(set(options.sizes or shape.sizes))
             print(f"\n{name}: {shape.measure.__doc__}", flush=True)
             try:
-                if not report(shape, sizes, list(shape.measure(nodes, sizes))):
+                if not report(shape, sizes, measure(shape, nodes, sizes)):
                     missed.append(name)
             except (BenchFailed, OSError) as error:
                 print(f"  FAILED: {error}", flush=True)

@@ -8,13 +8,14 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 from bench.footprint import Usage, disk_mb, read_usage
 from bench.loadgen import Generator, Load
 from bench.processes import ROOT, BenchFailed
+from bench.shapes.stalls import Stalls
 from bench.systems.program import Program, ReferenceProgram
 from bench.workloads import wait_idle
 
@@ -124,18 +125,31 @@ class Node:
 
 
 class Nodes:
-    """Starts nodes of one system. ``due_in_s`` overrides the estimated due time of sleepers."""
+    """Starts nodes of one system. ``due_in_s`` overrides the estimated due time of sleepers.
+
+    ``stalls`` receives the stalls of each node, from the end of its warm-up until it is removed.
+    """
 
     def __init__(
-        self, folder: Path, generator: Generator, system: type[Server], due_in_s: float | None
+        self,
+        folder: Path,
+        generator: Generator,
+        system: type[Server],
+        due_in_s: float | None,
+        stalls: Stalls | None = None,
     ) -> None:
         self.folder = folder
         self.due_in_s = due_in_s
         self.generator = generator
         self._system = system
+        self._stalls = stalls
+
+    def take_stalls(self) -> dict[str, float]:
+        """Returns the longest stalls since the previous call. Call it to exclude preparations."""
+        return self._stalls.take() if self._stalls else {}
 
     def using(self, system: type[Server]) -> "Nodes":
-        """Returns nodes of another system."""
+        """Returns nodes of another system, whose stalls don't count."""
         return Nodes(self.folder, self.generator, system, self.due_in_s)
 
     @contextmanager
@@ -155,15 +169,19 @@ class Nodes:
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later
         os.environ.update(BENCH_MARKS=str(node.marks), BENCH_EXTRA_SERVICES=str(extra_services))
+        if self._stalls:
+            os.environ.update(self._stalls.prepare(folder / "stalls"))
         try:
             system.launch()
             system.prepare()
             if is_warm:
                 node.warm_up()
-            yield node
+            with self._stalls.watch(folder / "stalls") if self._stalls else nullcontext():
+                yield node
         finally:
             system.stop()
             shutil.rmtree(folder)
+            os.environ.clear()
             os.environ.update(outer)
 
 

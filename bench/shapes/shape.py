@@ -4,9 +4,12 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
+from bench.shapes import stalls
 from bench.shapes.node import Nodes
 
 Figures = dict[str, float]
+_STALL_MS_MAX = 250
+"""Leaves a wide margin to the two seconds after which a cluster declares a node dead."""
 
 
 class Target(NamedTuple):
@@ -30,9 +33,16 @@ class Shape(NamedTuple):
     targets: tuple[Target, ...] = ()
 
 
+def measure(shape: Shape, nodes: Nodes, sizes: Sequence[int]) -> list[Figures]:
+    """Returns the shape's figures for each size, along with the longest stalls."""
+    nodes.take_stalls()
+    return [figures | nodes.take_stalls() for figures in shape.measure(nodes, sizes)]
+
+
 def report(shape: Shape, sizes: Sequence[int], columns: Sequence[Figures]) -> bool:
     """Prints a table with a column for each size. Returns whether all targets are met."""
-    targets = {target.figure: target for target in shape.targets}
+    targets = {figure: Target(figure, _STALL_MS_MAX) for figure in stalls.FIGURES.values()}
+    targets |= {target.figure: target for target in shape.targets}
     is_met = True
     print(f"{'':<52}" + "".join(f"{size:>12,}" for size in sizes) + f"{'ratio':>9}  target")
     for figure, last in columns[-1].items():

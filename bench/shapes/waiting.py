@@ -48,6 +48,7 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     with nodes.start() as node:
         calls = min(sizes[-1], _PLAIN_CALLS_MAX)
         plain_rate = calls / _run_plain_calls(node, calls)
+    nodes.take_stalls()
     with nodes.start() as node:
         empty, empty_mb = node.idle_usage(), node.disk_mb()
         due = time.time() + due_in_s
@@ -69,14 +70,14 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
 
 def measure_disk(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Disk space of sleeping invocations, in perdure and then in Restate's server"""
-    own = list(_sleepers_disk_mb(nodes, sizes))
+    own = [(disk_mb, nodes.take_stalls()) for disk_mb in _sleepers_disk_mb(nodes, sizes)]
     other = _sleepers_disk_mb(nodes.using(ReferenceProgram), sizes)
-    for own_mb, other_mb in zip(own, other, strict=True):
+    for (own_mb, stalls), other_mb in zip(own, other, strict=True):
         yield {
             "disk, MB": own_mb,
             "disk of Restate's server, MB": other_mb,
             _RELATIVE_DISK.figure: own_mb / other_mb,
-        }
+        } | stalls
 
 
 def measure_backlog(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
