@@ -78,6 +78,9 @@ class PoolExecutor:
     It is intended for jobs that wait for other systems, such as remote function calls. Running jobs
     don't prevent the process from exiting.
 
+    Idle threads are woken one at a time, and each wakes the next before it runs its job. A burst of
+    quick jobs therefore needs few context switches, and a job that blocks holds up no others.
+
     Each thread calls ``on_idle`` when it has had no job for ``idle_s`` seconds, and also when it
     exits. The callback must not raise.
     """
@@ -94,10 +97,14 @@ class PoolExecutor:
         self._name = name
         self._thread_count_max = thread_count
         self._thread_count = 0
-        self._idle_count = 0
+        # Each thread waits on its own condition. The most recently active thread is last.
+        self._idle: list[threading.Condition] = []
+        # The thread that has been notified but hasn't run yet. There is always one while both
+        # ``_jobs`` and ``_idle`` are non-empty.
+        self._waking: threading.Condition | None = None
         self._is_closed = False
         self._jobs: deque[Callable[[], None]] = deque()
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
 
     def submit(
         self,
@@ -105,7 +112,7 @@ class PoolExecutor:
         done: Callable[[T], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        with self._changed:
+        with self._lock:
             self._jobs.append(partial(_run, asyncio.get_running_loop(), job, done, failed))
             self._find_thread()
 
@@ -114,56 +121,68 @@ class PoolExecutor:
 
         Running jobs aren't interrupted. A surplus thread exits instead of taking another job.
         """
-        with self._changed:
+        with self._lock:
             self._thread_count_max += change
             if self._jobs:
                 self._find_thread()
 
     def _find_thread(self) -> None:
-        # A notified thread counts as idle until it has taken its job.
-        if self._idle_count >= len(self._jobs):
-            self._changed.notify()
-        elif self._thread_count < self._thread_count_max:
+        self._wake_next()
+        available = len(self._idle) + (self._waking is not None)
+        if available < len(self._jobs) and self._thread_count < self._thread_count_max:
             name = f"{self._name}-{self._thread_count + 1}"
             threading.Thread(target=self._work, name=name, daemon=True).start()
             self._thread_count += 1
 
+    def _wake_next(self) -> None:
+        if self._jobs and self._idle and self._waking is None:
+            self._waking = self._idle.pop()
+            self._waking.notify()
+
     def close(self) -> None:
         """Shuts down the pool, dropping queued jobs and not waiting for running ones."""
-        with self._changed:
+        with self._lock:
             self._is_closed = True
             self._jobs.clear()
-            self._changed.notify_all()
+            for wakeup in self._idle:
+                wakeup.notify()
 
     def _work(self) -> None:
-        idle_s = self._idle_s
-        while (job := self._take_job(idle_s)) is not None:
+        wakeup, idle_s = threading.Condition(self._lock), self._idle_s
+        while (job := self._take_job(wakeup, idle_s)) is not None:
             job()
             idle_s = None if job is self._on_idle else self._idle_s
             del job  # Don't keep the job's data alive while waiting.
         if self._on_idle is not None:
             self._on_idle()
 
-    def _take_job(self, idle_s: float | None) -> Callable[[], None] | None:
+    def _take_job(
+        self, wakeup: threading.Condition, idle_s: float | None
+    ) -> Callable[[], None] | None:
         """Waits for the next job and returns it, or returns None if the thread should exit.
 
         If no job arrives within ``idle_s`` seconds, the ``on_idle`` callback is returned as the
         job.
         """
-        with self._changed:
+        with self._lock:
             while not self._jobs:
                 if self._is_closed:
                     return None
-                self._idle_count += 1
-                is_notified = self._changed.wait(idle_s)
-                self._idle_count -= 1
+                self._idle.append(wakeup)
+                is_notified = wakeup.wait(idle_s)
+                if self._waking is wakeup:
+                    self._waking = None
+                else:
+                    self._idle.remove(wakeup)
                 if not is_notified and not self._jobs and self._on_idle is not None:
                     return self._on_idle
             if self._thread_count > self._thread_count_max:
                 self._thread_count -= 1
-                self._changed.notify()  # another thread takes the job
-                return None
-            return self._jobs.popleft()
+                job = None
+            else:
+                job = self._jobs.popleft()
+            self._wake_next()
+            return job
 
 
 def _run(
