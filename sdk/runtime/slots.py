@@ -6,6 +6,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import count
 
 from perdure.core.limits import FREE_SLOTS_MAX, STEP_THREADS_MAX
 from perdure.sdk.own_log import log as _log
@@ -77,6 +78,9 @@ class Slots:
         self.abandoned = Counter[str]()  # counts steps that still run without a slot, by name
         # Waiting steps, oldest first. The flag is true if the step needs a thread.
         self.waiting: dict[asyncio.Future[None], tuple[HandlerSlots, bool]] = {}
+        # The same steps by service, each with its number in the order of arrival.
+        self._queues: dict[Limit, OrderedDict[asyncio.Future[None], int]] = {}
+        self._arrivals = count()
         # Steps that count against ``threads`` but haven't been given to the pool, oldest first.
         self.thread_queue = OrderedDict[asyncio.Future[None], None]()
         # Called whenever a step releases a slot or stops waiting for one.
@@ -100,17 +104,30 @@ class Slots:
                 MANY_STEPS,
             )
 
+    def enqueue(self, handler: "HandlerSlots", in_thread: bool) -> "asyncio.Future[None]":
+        """Returns a future that resolves when a step of ``handler`` is granted a slot."""
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiting[turn] = handler, in_thread
+        self._queues.setdefault(handler.service, OrderedDict())[turn] = next(self._arrivals)
+        return turn
+
+    def withdraw(self, turn: "asyncio.Future[None]") -> None:
+        """Removes a step that hasn't been granted a slot."""
+        handler, _ = self.waiting.pop(turn)
+        self._queues[handler.service].pop(turn, None)  # ``hand_over`` drops cancelled steps
+
     def hand_over(self) -> None:
-        """Gives free slots to the steps that have waited longest."""
-        granted = []
-        for future, (handler, in_thread) in self.waiting.items():
-            if self.total.is_full:
-                break
-            if not future.done() and handler.take(in_thread):
-                future.set_result(None)
-                granted.append(future)
-        for future in granted:
-            del self.waiting[future]
+        """Gives free slots to the steps that have waited longest, unless their service is full."""
+        while not self.total.is_full:
+            ready = [queue for limit, queue in self._queues.items() if queue and not limit.is_full]
+            if not ready:
+                return
+            oldest = min(ready, key=lambda queue: next(iter(queue.values())))
+            turn, _ = oldest.popitem(last=False)
+            if not turn.cancelled():
+                handler, in_thread = self.waiting.pop(turn)
+                handler.take(in_thread)
+                turn.set_result(None)
 
     def hand_over_threads(self) -> None:
         """Gives free threads to the oldest steps in ``thread_queue``."""
@@ -131,17 +148,17 @@ class HandlerSlots:
 
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
+        self.service = service
         self.threads, self.abandoned = slots.threads, slots.abandoned
         self.thread_queue = slots.thread_queue
         self.reserved: dict[bytes, bool] = {}  # invocation id -> whether a thread is reserved too
         self._slots = slots
         self._total = slots.total
-        self._service = service
         self._has_steps = self._uses_threads = False
 
     @property
     def is_limited(self) -> bool:
-        return self._total.size is not None or self._service.size is not None
+        return self._total.size is not None or self.service.size is not None
 
     @property
     def free(self) -> int:
@@ -151,7 +168,7 @@ class HandlerSlots:
         This happens only if the handler has never run a step, because such a handler may not need
         slots. See the protocol constant ``SLOTS_PATH``.
         """
-        free = min(self._total.free, self._service.free, FREE_SLOTS_MAX)
+        free = min(self._total.free, self.service.free, FREE_SLOTS_MAX)
         with_threads = min(free, self.threads.free)
         if self._uses_threads:
             return with_threads
@@ -169,11 +186,11 @@ class HandlerSlots:
         This is either the service's limit or the worker's overall limit. The value is only
         meaningful right after the ``request`` method has failed to get a slot.
         """
-        return self._service if self._service.is_full else self._total
+        return self.service if self.service.is_full else self._total
 
     def limits(self, in_thread: bool) -> list[Limit]:
         """Returns the limits that a running step counts against."""
-        return [self._total, self._service, *([self.threads] if in_thread else [])]
+        return [self._total, self.service, *([self.threads] if in_thread else [])]
 
     def note_retry(self, in_thread: bool) -> None:
         """Reports that a retry is about to request a slot, ahead of work that waits in servers."""
@@ -211,11 +228,7 @@ class HandlerSlots:
         if invocation in self.reserved:
             self.threads.running += in_thread - self.reserved.pop(invocation)
             return None
-        if self.take(in_thread):
-            return None
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._slots.waiting[future] = self, in_thread
-        return future
+        return None if self.take(in_thread) else self._slots.enqueue(self, in_thread)
 
     async def wait_for_thread(self) -> None:
         """Waits until the pool can start a step immediately. The step must hold its slot.
@@ -232,10 +245,10 @@ class HandlerSlots:
             self.thread_queue.pop(future, None)
 
     def take(self, in_thread: bool) -> bool:
-        if self._total.is_full or self._service.is_full:
+        if self._total.is_full or self.service.is_full:
             return False
         self._total.running += 1
-        self._service.running += 1
+        self.service.running += 1
         self.threads.running += in_thread
         if self._total.running >= MANY_STEPS and not self._slots.has_warned:
             self._slots.warn_if_unlimited()
@@ -244,9 +257,11 @@ class HandlerSlots:
     def release(self, in_thread: bool, turn: "asyncio.Future[None] | None") -> None:
         """Releases a slot or stops waiting for one. ``turn`` is the result of ``request``."""
         slots = self._slots
-        if turn is None or slots.waiting.pop(turn, None) is None:
+        if turn is not None and turn in slots.waiting:
+            slots.withdraw(turn)
+        else:
             self._total.running -= 1
-            self._service.running -= 1
+            self.service.running -= 1
             self.threads.running -= in_thread
             if slots.thread_queue:
                 slots.hand_over_threads()

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from perdure.core.limits import FREE_SLOTS_MAX, STEP_THREADS_MAX
-from perdure.sdk.runtime.slots import Slots
+from perdure.sdk.runtime.slots import Limit, Slots
 
 
 def test_full_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,3 +91,37 @@ def test_cancelled_wait_for_a_thread_passes_its_turn_on() -> None:
         await third
 
     asyncio.run(check())
+
+
+def test_steps_of_all_services_get_slots_in_order_of_arrival(monkeypatch) -> None:
+    monkeypatch.setenv("PERDURE_CONCURRENCY", "1")
+
+    async def check() -> None:
+        slots = Slots()
+        handlers = [slots.for_handler(service, None) for service in "ABBACABCC"]
+        steps = [(handler, handler.request(False)) for handler in handlers]
+        handler, withdrawn = steps.pop(3)
+        handler.release(False, withdrawn)
+        while steps:
+            handler, turn = steps.pop(0)
+            assert turn is None or turn.done()
+            assert not any(later.done() for _, later in steps)
+            handler.release(False, turn)
+        assert (slots.total.running, slots.waiting) == (0, {})
+
+    asyncio.run(check())
+
+
+def test_cost_of_a_release_is_independent_of_the_number_of_waiting_steps(monkeypatch) -> None:
+    checks, is_full = [], Limit.is_full.fget
+    monkeypatch.setattr(Limit, "is_full", property(lambda it: checks.append(it) or is_full(it)))
+
+    async def count_checks(steps: int) -> int:
+        handler = Slots().for_handler("Mail", 1)
+        for _ in range(steps):
+            handler.request(False)
+        checks.clear()
+        handler.release(False, None)
+        return len(checks)
+
+    assert asyncio.run(count_checks(1000)) == asyncio.run(count_checks(10))
