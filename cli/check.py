@@ -205,9 +205,10 @@ async def _check(
 
     on_journal = partial(journals.save, save) if save is not None else None
     try:
-        return await check_server(
-            checker, JournalSource(admin), program=name, sample=sample, on_journal=on_journal
-        )
+        with closing(JournalSource(admin)) as source:
+            return await check_server(
+                checker, source, program=name, sample=sample, on_journal=on_journal
+            )
     except TerminalError as error:
         raise click.ClickException(f"can't fetch journals from {admin.url}: {error}") from error
     except OSError as error:

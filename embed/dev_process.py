@@ -9,7 +9,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from importlib import import_module
 from io import TextIOWrapper
 from multiprocessing.connection import Connection
@@ -173,8 +173,12 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
 
     checker = Checker(app)
     with suppress(TimeoutError, TerminalError, Unreachable):  # the engine will detect any mismatch
-        async with asyncio.timeout(_COMPARE_S), Client(admin_url) as client:
-            async for invocation, recording in fetch_journals(client, IN_FLIGHT):
+        async with (
+            asyncio.timeout(_COMPARE_S),
+            Client(admin_url) as client,
+            aclosing(fetch_journals(client, IN_FLIGHT)) as journals,
+        ):
+            async for invocation, recording in journals:
                 await checker.add_recording(invocation, recording)
     return tuple(describe(each) for each in checker.findings if each.severity == "error")
 

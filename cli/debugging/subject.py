@@ -3,7 +3,7 @@
 import asyncio
 import base64
 import shlex
-from contextlib import suppress
+from contextlib import closing, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -181,7 +181,8 @@ def fetch_subject(admin: JournalClient, invocation: str) -> Subject:
     description = msgspec.convert(row, Description)
     _check_retained(description, row)
     try:
-        frames = asyncio.run(fetch_frames(JournalSource(admin), description.id))
+        with closing(JournalSource(admin)) as source:
+            frames = asyncio.run(fetch_frames(source, description.id))
     except TerminalError as error:
         advice = f"see `perdure invocations describe {description.id}`"
         raise _explain_refusal(error.code, error.message, advice) from error

@@ -3,13 +3,15 @@
 A journal arrives as the same protocol frames that the server would send to a worker.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
 from http import HTTPStatus
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
 
+from perdure.embed.check.read_ahead import Admin, ReadAhead
 from perdure.proto.frames import HEADER_BYTES, Frame, FrameReader, MessageType, encode_frame
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
@@ -31,14 +33,6 @@ _RUN_FIELDS = (9, 1010)  # the seed and the run, which together identify a journ
 _FETCHES_MAX = 3  # a handler may continue as new faster than its journal can be fetched
 
 
-class Admin(Protocol):
-    """A client for the admin API: either ``perdure.Client`` or the command line's client."""
-
-    async def request(
-        self, method: str, path: str, body: bytes, headers: dict[str, str]
-    ) -> bytes: ...
-
-
 class Skipped(NamedTuple):
     """An invocation whose journal the server couldn't send."""
 
@@ -53,7 +47,7 @@ async def fetch_journals(
     statuses: str,
     on_skipped: Callable[[Skipped], None] | None = None,
     is_wanted: Callable[[dict[str, Any]], Awaitable[bool]] | None = None,
-) -> AsyncIterator[tuple[str, Recording]]:
+) -> AsyncGenerator[tuple[str, Recording], None]:
     """Downloads the journals of invocations with the given statuses, newest first.
 
     Yields ``(invocation ID, journal)`` pairs. ``statuses`` is a comma-separated list, such as
@@ -68,18 +62,19 @@ async def fetch_journals(
     cursor = ""
     while True:
         page = msgspec.json.decode(await admin.request("GET", f"{path}{cursor}", b"", {}))
-        for row in page["invocations"]:
-            if is_wanted is not None and not await is_wanted(row):
-                continue
-            try:
-                frames = await fetch_frames(admin, row["id"])
-            except TerminalError as error:
-                if error.code not in (*_GONE, *_UNAVAILABLE):
-                    raise
-                if error.code in _UNAVAILABLE and on_skipped is not None:
-                    on_skipped(Skipped(row["id"], row["service"], row["handler"], str(error)))
-            else:
-                yield row["id"], to_recording(row, frames)
+        rows = [row for row in page["invocations"] if is_wanted is None or await is_wanted(row)]
+        # Only first pages are read ahead, so that long journals don't pile up in memory.
+        async with aclosing(ReadAhead(admin, (_page_path(row["id"], 0) for row in rows))) as ahead:
+            for row in rows:
+                try:
+                    frames = await fetch_frames(ahead, row["id"])
+                except TerminalError as error:
+                    if error.code not in (*_GONE, *_UNAVAILABLE):
+                        raise
+                    if error.code in _UNAVAILABLE and on_skipped is not None:
+                        on_skipped(Skipped(row["id"], row["service"], row["handler"], str(error)))
+                else:
+                    yield row["id"], to_recording(row, frames)
         if "cursor" not in page:
             return
         cursor = f"&cursor={quote(page['cursor'], safe='')}"
@@ -131,9 +126,12 @@ def trim_journal(content: bytes) -> bytes | None:
 
 
 async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
-    path = f"/perdure/invocations/{invocation}/replay?from={first}"
-    content = await admin.request("GET", path, b"", {})
+    content = await admin.request("GET", _page_path(invocation, first), b"", {})
     return FrameReader(len(content)).feed(content)
+
+
+def _page_path(invocation: str, first: int) -> str:
+    return f"/perdure/invocations/{invocation}/replay?from={first}"
 
 
 def _run_of(frames: list[Frame]) -> list[object]:

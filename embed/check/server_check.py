@@ -3,13 +3,15 @@
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Callable
+from contextlib import aclosing
 from http import HTTPStatus
 from urllib.parse import quote
 
 import msgspec
 
-from perdure.embed.check.fetching import IN_FLIGHT, Admin, Skipped, fetch_journals
+from perdure.embed.check.fetching import IN_FLIGHT, Skipped, fetch_journals
 from perdure.embed.check.interfaces import Document, find_dropped_services
+from perdure.embed.check.read_ahead import Admin, ReadAhead
 from perdure.node.schedules.fields import ScheduleFields, read_input
 from perdure.proto.check import StoredSchedule, StoredState
 from perdure.sdk.errors import TerminalError
@@ -83,10 +85,12 @@ class _Reader:
         self._services |= find_dropped_services(self._checker.app, program, services, deployments)
 
     async def check_journals(self, on_journal: Callable[[str, Recording], object] | None) -> None:
-        async for journal in fetch_journals(self._admin, IN_FLIGHT, self._skip, self._triage):
-            if on_journal is not None:
-                on_journal(*journal)
-            await self._checker.add_recording(*journal)
+        journals = fetch_journals(self._admin, IN_FLIGHT, self._skip, self._triage)
+        async with aclosing(journals):
+            async for journal in journals:
+                if on_journal is not None:
+                    on_journal(*journal)
+                await self._checker.add_recording(*journal)
         for target, count in self._seen.items():
             if self._sample is not None and count > self._sample:
                 text = f"the newest {self._sample:,} of {count:,} invocations of {target}"
@@ -125,19 +129,22 @@ class _Reader:
             page = await self._get(f"/perdure/schedules?runs=0{cursor}")
             if page.get("missing"):
                 self.coverage.unread.append("some schedules: their partition has no leader")
-            for row in page["schedules"]:
-                may_run = row["status"] != "done" or row["queued"]
-                is_ours = row["call"].partition("/")[0] in self._services
-                if may_run and is_ours and not row["is_from_code"]:
-                    await self._check_schedule(row["name"])
+            names = [row["name"] for row in page["schedules"] if self._is_inherited(row)]
+            async with aclosing(ReadAhead(self._admin, map(_schedule_path, names))) as ahead:
+                for name in names:
+                    await self._check_schedule(ahead, name)
             if "next_after" not in page:
                 return
             cursor = f"&after={quote(page['next_after'], safe='')}"
 
-    async def _check_schedule(self, name: str) -> None:
-        path = f"/perdure/schedules/{quote(name, safe='')}"
+    def _is_inherited(self, schedule: Document) -> bool:
+        may_run = schedule["status"] != "done" or schedule["queued"]
+        is_ours = schedule["call"].partition("/")[0] in self._services
+        return may_run and is_ours and not schedule["is_from_code"]
+
+    async def _check_schedule(self, admin: Admin, name: str) -> None:
         try:
-            content = await self._admin.request("GET", path, b"", {})
+            content = await admin.request("GET", _schedule_path(name), b"", {})
         except TerminalError as error:
             if error.code != HTTPStatus.NOT_FOUND:  # it has just been removed
                 raise
@@ -183,3 +190,7 @@ class _Reader:
     async def _get(self, path: str) -> Document:
         document: Document = msgspec.json.decode(await self._admin.request("GET", path, b"", {}))
         return document
+
+
+def _schedule_path(name: str) -> str:
+    return f"/perdure/schedules/{quote(name, safe='')}"
