@@ -1,7 +1,9 @@
-"""``python -m bench.against COMMIT cpu|start``: compares the working tree with an earlier commit.
+"""``python -m bench.against COMMIT cpu|rate|start``: compares the working tree with a commit.
 
 ``cpu`` measures the CPU time per call of ``perdure up``: the server and one worker that uses
-perdure's SDK. ``start`` measures the time from starting the process to the first result.
+perdure's SDK. ``rate`` measures its throughput for three-step calls and for a gather of 100 calls,
+and needs a quiet machine. ``start`` measures the time from starting the process to the first
+result.
 
 Both sides use the same interpreter, libraries and handlers, and alternate in short turns. Every
 pair gets new processes, because two processes running the same code can differ by a percent or two
@@ -18,19 +20,20 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 
-from bench.loadgen import Generator, Load
+from bench.loadgen import Generator, Load, Outcome
 from bench.paired_turns import summarize
 from bench.processes import ROOT, BenchFailed, Process
 from bench.systems.base import System
 from bench.systems.restate_sdk import PerdurePlain, PerdureUp, write_bytecode
 
 Figures = dict[str, float]
-"""Measurements in milliseconds, by name."""
+"""Measurements by name, in milliseconds or in calls per second."""
 
 _NS_PER_MS = 1e6
 _WARM_UP_CALLS = 500
+_GATHERED_CALLS = 100
 
 
 class _Up(PerdureUp):
@@ -65,28 +68,32 @@ def main() -> None:
             check_imports(checkout)
             write_bytecode(checkout)
         measure: Callable[[Sequence[Path]], list[Figures]] = _measure_starts
-        if options.measure == "cpu":
-            measure = partial(_measure_cpu, stack.enter_context(closing(Generator())), options)
+        if options.measure != "start":
+            under_load = _measure_cpu if options.measure == "cpu" else _measure_rates
+            measure = partial(under_load, stack.enter_context(closing(Generator())), options)
         pairs = []
         for number in range(options.pairs):
             direction = -1 if number % 2 else 1
             pairs.append(measure(checkouts[::direction])[::direction])
             print(f"pair {number + 1} of {options.pairs}", file=sys.stderr, flush=True)
     print(f"{options.commit} → working tree, {options.pairs} pairs:")
+    unit = "calls/s" if options.measure == "rate" else "ms"
     for name in pairs[0][0]:
         before, after = (median(pair[side][name] for pair in pairs) for side in (0, 1))
         change = summarize([new[name] / old[name] - 1 for old, new in pairs])
-        print(f"{name:<44}{before:9.3f} → {after:9.3f} ms  {change}")
+        print(f"{name:<44}{before:9.3f} → {after:9.3f} {unit}  {change}")
 
 
 def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.against", description=__doc__)
     parser.add_argument("commit", help="the commit to compare with")
-    parser.add_argument("measure", choices=("cpu", "start"))
+    parser.add_argument("measure", choices=("cpu", "rate", "start"))
     parser.add_argument("--pairs", type=int, default=30)
-    parser.add_argument("--steps", type=int, nargs="+", default=[0, 3], help="steps per call")
+    parser.add_argument(
+        "--steps", type=int, nargs="+", default=[0, 3], help="steps per call, for cpu"
+    )
     parser.add_argument("--clients", type=int, default=50)
-    parser.add_argument("--turns", type=int, default=10, help="turns per process and step count")
+    parser.add_argument("--turns", type=int, default=10, help="turns per process and workload")
     parser.add_argument("--calls", type=int, default=250, help="calls per turn")
     return parser.parse_args()
 
@@ -126,17 +133,11 @@ def _measure_cpu(
     """Gives each checkout the same number of calls, and returns its CPU time per call."""
 
     def drive(system: System, steps: int, calls: int) -> None:
-        load = Load(system.port, "/Bench/steps", b"%d" % steps, calls, options.clients)
-        outcome = generator.drive(load)
-        if outcome.failures:
-            raise BenchFailed(f"{outcome.failures} requests failed: {outcome.statuses}")
+        _drive(generator, Load(system.port, "/Bench/steps", b"%d" % steps, calls, options.clients))
 
     figures: list[Figures] = [{} for _ in checkouts]
     with ExitStack() as stack:
-        systems = [_new_system(stack, _Up, checkout) for checkout in checkouts]
-        for system in systems:
-            system.launch()
-            system.prepare()
+        systems = [_launch(stack, checkout) for checkout in checkouts]
         for steps in options.steps:
             for system in systems:
                 drive(system, steps, _WARM_UP_CALLS)
@@ -148,6 +149,43 @@ def _measure_cpu(
                     per_call = (total - start[part]) / (options.turns * options.calls)
                     found[f"CPU per call, {steps} steps, {part}"] = per_call
     return figures
+
+
+def _measure_rates(
+    generator: Generator, options: argparse.Namespace, checkouts: Sequence[Path]
+) -> list[Figures]:
+    """Gives each checkout the same number of calls, and returns its calls per second."""
+    gathers = max(options.calls // _GATHERED_CALLS, 1)
+    loads = {
+        "three steps": Load(0, "/Bench/steps", b"3", options.calls, options.clients),
+        f"a gather of {_GATHERED_CALLS} calls": Load(
+            0, "/Bench/fan", b"%d" % _GATHERED_CALLS, gathers, 1
+        ),
+    }
+    figures: list[Figures] = [{} for _ in checkouts]
+    with ExitStack() as stack:
+        systems = [_launch(stack, checkout) for checkout in checkouts]
+        for name, load in loads.items():
+            turns: dict[System, list[float]] = {system: [] for system in systems}
+            for system in _take_turns(systems, 1 + options.turns):
+                turns[system].append(_drive(generator, load._replace(port=system.port)).seconds)
+            for (_warm_up, *seconds), rates in zip(turns.values(), figures, strict=True):
+                rates[f"throughput, {name}"] = load.requests / mean(seconds)
+    return figures
+
+
+def _launch(stack: ExitStack, checkout: Path) -> System:
+    system = _new_system(stack, _Up, checkout)
+    system.launch()
+    system.prepare()
+    return system
+
+
+def _drive(generator: Generator, load: Load) -> Outcome:
+    outcome = generator.drive(load)
+    if outcome.failures:
+        raise BenchFailed(f"{outcome.failures} requests failed: {outcome.statuses}")
+    return outcome
 
 
 def _take_turns(systems: Sequence[System], turns: int) -> Iterator[System]:
