@@ -177,6 +177,8 @@ SIGNALLED_RERUNS = 9
 """A queued rerun that receives a signal keeps what it has inherited, such as awaited cleanups."""
 FAIR_RETRIES = 9
 """A retry joins the back of its queue, and resuming invocations take turns with that queue."""
+CHILD_BLOCKS = 9
+"""A new invocation and its descendants place their children in blocks."""
 SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
 SERVICE_PAUSES = 9

@@ -72,6 +72,8 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     host: str = ""
     # The random seed that was derived from the caller, or 0.
     seed: int = 0
+    # The caller's ``Spec.has_child_blocks``.
+    has_child_blocks: bool = False
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):

@@ -8,6 +8,7 @@ from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands.apply_version import (
     CALL_OWNERSHIP,
+    CHILD_BLOCKS,
     DERIVED_SEEDS,
     HOST_QUEUES,
     LABELS,
@@ -81,6 +82,10 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         random_seed=make_seed(context, command.id),
         flow=command.flow,
         unique=unique,
+        # A call with a derived seed may repeat one from before the upgrade, whose children must
+        # get the same IDs again. It therefore follows its caller.
+        has_child_blocks=context.store.apply_version >= CHILD_BLOCKS
+        and (command.has_child_blocks or not command.seed),
     )
     if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)

@@ -177,6 +177,7 @@ def make_child(
         deadline_ms=call.deadline_ms,
         host=call.host,
         seed=call.seed,
+        has_child_blocks=spec.has_child_blocks,
     )
 
 

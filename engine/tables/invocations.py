@@ -280,6 +280,8 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     host: str = ""  # The host that the call specified, if any.
     # When the run was given a derived seed, or 0. Unlike the seed, this differs after a restore.
     derived_at_ms: int = 0
+    # Selects how children with derived IDs are placed (see ``node/registry/child_identity.py``).
+    has_child_blocks: bool = False
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):

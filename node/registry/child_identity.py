@@ -14,7 +14,11 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 # Calls up to this position prefer the parent's partition, and the rest of a fan-out is spread. A
 # call takes two positions.
-_LOCAL_POSITIONS = 64
+_LOCAL_POSITIONS = 256
+# Neighbouring calls to a service leave together, so that they share log records and flushes.
+_BLOCK_POSITIONS = 128
+# Work that started before apply version 9 spreads its calls one by one after this position.
+_LOCAL_POSITIONS_WITHOUT_BLOCKS = 64
 # Below the first generation, one call in this many leaves anyway, so that deep trees spread too.
 _LEAVING_SHARE = 4
 
@@ -47,10 +51,14 @@ def derive_child(parent: Parent, position: int, call: tuple[object, ...]) -> Chi
     digest = digest_of(era, parent.id, run.number, run.seed, position, call)
     # Descendants inherit the root's timestamp, which keeps their rows together on disk.
     time_ms = int.from_bytes(parent.id[8:14]) if is_nested else parent.spec.created_at_ms
+    has_blocks, placement = parent.spec.has_child_blocks, digest
+    is_early = position <= (_LOCAL_POSITIONS if has_blocks else _LOCAL_POSITIONS_WITHOUT_BLOCKS)
+    if has_blocks and not is_early:
+        block = (position - 1) // _BLOCK_POSITIONS
+        placement = digest_of(era, parent.id, run.number, run.seed, block)
     return ChildIdentity(
         uuid=time_ms << 80 | int.from_bytes(digest[:10]),
         seed=int.from_bytes(digest[10:18]) or 1,
-        bucket=int.from_bytes(digest[18:20]),
-        is_local=position <= _LOCAL_POSITIONS
-        and (not is_nested or digest[20] % _LEAVING_SHARE > 0),
+        bucket=int.from_bytes(placement[18:20]),
+        is_local=is_early and (not is_nested or digest[20] % _LEAVING_SHARE > 0),
     )

@@ -10,8 +10,9 @@ from tests.simulator.services.sdk_service import catalogue_of
 from perdure import App, Service
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.core.hashing import digest_of
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.commands.apply_version import DERIVED_SEEDS
+from perdure.engine.commands.apply_version import APPLY_VERSION, DERIVED_SEEDS
 from perdure.engine.tables.invocations import Source, SourceKind, Spec
 from perdure.engine.tables.journal import CallInfo
 from perdure.engine.tables.partition_store import PartitionStore
@@ -39,10 +40,11 @@ REGISTRY = catalogue_of(App(shop)).registry
 def resolve(
     *,
     sdk: str = "perdure-sdk-python/0.8.0",
-    version: int = DERIVED_SEEDS,
+    version: int = APPLY_VERSION,
     seed: int = 1,
     lsn: int = 1,
     lost_epoch: int = 0,
+    has_child_blocks: bool = True,
     **call: Any,
 ) -> CallInfo:
     deployments = {id: replace(each, sdk_version=sdk) for id, each in REGISTRY.deployments.items()}
@@ -57,6 +59,7 @@ def resolve(
     store = PartitionStore(MemoryStore(MemoryTables()), bytes(16), 0)
     store.lost_epoch = lost_epoch
     spec = Spec(lsn, e.SERVICE, Source(SourceKind.INGRESS), None, 1, 0, None, 0, 0, None, seed)
+    spec = replace(spec, has_child_blocks=has_child_blocks)
     parent = Parent(make_invocation_id(1, 1), spec, store, "ab")
     return resolver.resolve(replace(Callee("Shop", "buy", "", None, parent=parent), **call))
 
@@ -100,7 +103,13 @@ def test_ids_stay_random_without_support(older: dict[str, Any]) -> None:
     assert resolve(**older).seed == 0
 
 
-def test_only_a_large_fan_out_is_spread() -> None:
-    keys = [partition_key_of(resolve(position=each).child) for each in range(1, 100, 2)]
-    assert set(keys[:32]) == {LOCAL_KEY}
-    assert len(set(keys[32:])) > 10
+def test_large_fan_out_is_spread_in_blocks() -> None:
+    children = [resolve(position=1 + 2 * number).child for number in range(320)]
+    keys = [*map(partition_key_of, children)]
+    assert keys == [LOCAL_KEY] * 128 + [keys[128]] * 64 + [keys[192]] * 64 + [keys[256]] * 64
+    assert (len(set(keys)), len(set(children))) == (4, 320)
+
+
+def test_older_work_keeps_the_ids_that_release_0_8_derived() -> None:
+    children = [resolve(position=each, has_child_blocks=False).child for each in range(1, 400, 2)]
+    assert digest_of(children).hex().startswith("6c778f70f2670c7a")
