@@ -38,6 +38,7 @@ from perdure.core.invariant import invariant
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
+from perdure.node.snapshots.backup_health import BackupHealth, BackupHealthPorts
 from perdure.node.snapshots.backup_queue import Cut
 from perdure.node.snapshots.consistent_cut import take_cut
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
@@ -61,7 +62,6 @@ from perdure.node.snapshots.policy import (
 )
 from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
-from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
 from perdure.node.snapshots.set_lag import SetLag
 from perdure.node.snapshots.snapshot_format import (
     SavedRegisters,
@@ -91,10 +91,6 @@ SNAPSHOT_SETS_READ_MS = 60_000
 SNAPSHOT_REGISTERS_READ_MS = 60_000
 # How long a requested set waits for one that another node is taking.
 SNAPSHOT_BUSY_WAIT_MS = 15_000
-# How long a repair waits for a record in each partition, which may have no leader.
-SNAPSHOT_TOUCH_MS = 5_000
-# How long a stopping node spends on checking its backup.
-SNAPSHOT_LAST_CHECK_MS = 3_000
 # Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
@@ -172,8 +168,15 @@ class SnapshotScheduler:
         self._attempted_ms = 0  # the timestamp of the last set that this process began
         self._last_saved: str | None = None  # the name of the last set that this process saved
         self._is_collection_due = self._is_pruning_due = False
-        self._checked_at = self._started_at  # when the newest set's objects were last checked
-        self._damage: str | None = None  # what the backup lacks, until a set passes its check
+        health_ports = BackupHealthPorts(
+            repository=self._repository,
+            backup=ports.backup,
+            newest=lambda: self._newest,
+            check_destination=self._check_destination,
+            touch_partitions=ports.touch_partitions,
+            clock=ports.clock,
+        )
+        self._health = BackupHealth(health_ports, destination)
         self._lag = SetLag(ports.clock.now_ms())
         self._registers_compared_at = self._started_at
         self._is_sound: bool | None = None
@@ -234,7 +237,7 @@ class SnapshotScheduler:
         This keeps retrying while the object store is unavailable, so call it with a timeout. A
         failure is logged.
         """
-        await self._check_chain()
+        await self._health.check_chain()
         if self._needs_chain:
             log.info("snapshots.backup.finishing", destination=self.destination)
         while self._needs_chain:
@@ -342,7 +345,7 @@ class SnapshotScheduler:
             fault=self._fault,
             is_taking=self._lock.locked(),
             sets_taken=self._sets_taken,
-            failures=self._failures,
+            failures=self._failures + self._health.losses,
             last_failure=self._last_failure,
             newest_ms=self.sets[0].created_ms if self.sets else None,
             stored_bytes=sum(item.size for item in retained),
@@ -358,7 +361,7 @@ class SnapshotScheduler:
         Either snapshots are failing, or the object store is too unreliable to allow log trimming.
         """
         failure = self._last_failure if self._tested_at is None else None
-        return self._fault or failure or self._damage
+        return self._fault or failure or self._health.damage
 
     async def aclose(self) -> None:
         """Cancels any on-demand snapshots. Their unpublished uploads are deleted later."""
@@ -374,7 +377,7 @@ class SnapshotScheduler:
             if self.pins.is_outdated(self._recent):
                 await self.pins.update(self._recent)
             await self._check_newest_if_due()
-            if self._damage is not None:
+            if self._health.damage is not None:
                 await self._take("repair")
             coordinator = self._ports.coordinator
             if coordinator is None:
@@ -406,6 +409,16 @@ class SnapshotScheduler:
                         self._note_failure(error)
                         raise
                 await asyncio.sleep(self._ports.entropy.jitter(2 * SNAPSHOT_CHECK_MS) / 1000)
+
+    async def _check_newest_if_due(self) -> None:
+        """Checks the newest set once per interval, because an idle node takes no new ones."""
+        if not self._health.begin_check_if_due(self._policy.interval_ms):
+            return
+        if (coordinator := self._ports.coordinator) is not None:
+            if not coordinator.is_responsible:
+                return
+            await self._read_sets()
+        await self._health.check_newest()
 
     async def _is_set_due(self) -> bool:
         if (coordinator := self._ports.coordinator) is not None:
@@ -509,7 +522,7 @@ class SnapshotScheduler:
         else:  # As in ``_is_due``, this process's leader announcement isn't a change.
             applied = {int(each.partition): each.store.applied_lsn for each in ports.processors()}
             lsns = {p: lsn - (lsn == self._applied_at_start.get(p)) for p, lsn in applied.items()}
-        newest = self._newest if self._damage is None else None
+        newest = self._newest if self._health.damage is None else None
         lag_ms = self._lag.measure(newest, lsns, ports.clock.now_ms())
         return PeriodicStatistics(lag_ms=lag_ms, interval_ms=self._policy.interval_ms)
 
@@ -613,88 +626,16 @@ class SnapshotScheduler:
         stored = await self._repository.call(list_increments)
         return not has_erased_data([*pending, *stored], self._recent, lsns)
 
-    # --- Checking and repairing -----------------------------------------------------------------
-
-    async def _check_newest_if_due(self) -> None:
-        """Checks the newest set once per interval, because an idle node takes no new ones."""
-        coordinator, interval_ms = self._ports.coordinator, self._policy.interval_ms
-        if interval_ms is None or self._age_ms(self._checked_at) < interval_ms:
-            return
-        self._checked_at = self._ports.clock.monotonic()
-        if coordinator is not None:
-            if not coordinator.is_responsible:
-                return
-            await self._read_sets()
-        if (newest := self._newest) is not None:
-            try:
-                await self._repository.call(partial(check_reachable, document=newest))
-                await self._check_members(newest)
-            except SnapshotDamaged as error:
-                self._note_damage(error)
-
-    async def _check_chain(self) -> None:
-        """Checks the newest set and its increments, because a stop may be the last chance."""
-        backup, newest = self._ports.backup, self._newest
-        if backup is None or newest is None or newest.log is None or self._needs_chain:
-            return
-        pending = (p.number for p in backup.pending_positions() if p.chain == newest.log.chain)
-        check_tail = partial(check_increments, start=newest.log, end=min(pending, default=0))
-        try:
-            async with asyncio.timeout(SNAPSHOT_LAST_CHECK_MS / 1000):
-                await self._repository.call(partial(check_reachable, document=newest))
-                await self._check_members(newest)
-                await self._repository.call(check_tail)
-        except SnapshotDamaged as error:
-            if newest == self._newest:  # Otherwise, it may just have been retired.
-                self._note_damage(error)
-        except (PerdureError, TimeoutError) as error:
-            reason = str(error) or "the object store is too slow, or can't be reached"
-            log.warning("snapshots.backup.unchecked", reason=reason)
-
-    async def _check_members(self, document: SnapshotSet) -> None:
-        check = partial(check_member, fingerprint=document.fingerprint)
-        calls = (self._repository.call(partial(check, member=each)) for each in document.members)
-        for outcome in await asyncio.gather(*calls, return_exceptions=True):
-            if outcome is not None:
-                raise outcome
-
-    async def _check_saved(self, document: SnapshotSet, cut: Cut | None) -> None:
-        if cut is not None:
-            check = partial(check_increments, start=cut.position, end=cut.chain.stored_count)
-            await self._repository.call(check)
-        await self._repository.call(partial(check_reachable, document=document))
-        self._checked_at, self._damage = self._ports.clock.monotonic(), None
-
-    def _note_damage(self, error: SnapshotDamaged) -> None:
-        if self._damage is None:
-            self._failures += 1
-            log.error("snapshots.objects.lost", destination=self.destination, reason=error.message)
-        self._damage = f"the backup can't be restored until it is uploaded again: {error.message}"
-        if self._ports.backup is not None:
-            self._ports.backup.on_set_lost()
-
-    async def _prepare_repair(self) -> None:
-        """Puts back the destination's documents, and makes the next set replace every snapshot.
-
-        A snapshot can only be replaced at a higher LSN. Intact packs are still reused.
-        """
-        await self._repository.rewrite_generations()
-        await self._check_destination()
-        # A stopping or read-only node accepts no records. The set's check fails if that matters.
-        with suppress(PerdureError, TimeoutError):
-            async with asyncio.timeout(SNAPSHOT_TOUCH_MS / 1000):
-                await self._ports.touch_partitions()
-
     # --- Taking ---------------------------------------------------------------------------------
 
     async def _take(self, reason: str) -> SnapshotSet:
         """Takes a set that can be restored, replacing any objects that the store has lost."""
-        if self._damage is None:
+        if self._health.damage is None:
             try:
                 return await self._take_once(reason)
             except SnapshotDamaged as error:
-                self._note_damage(error)
-        await self._prepare_repair()
+                self._health.note_damage(error)
+        await self._health.prepare_repair()
         return await self._take_once(reason)
 
     async def _take_once(self, reason: str) -> SnapshotSet:
@@ -728,9 +669,9 @@ class SnapshotScheduler:
             is_extra=series.is_extra,
             cut_ms=cut.time_ms if cut is not None else None,
         )
-        await self._check_members(document)  # A broken set must not displace an intact one.
+        await self._health.check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)
-        await self._check_saved(document, cut)
+        await self._health.check_saved(document, cut)
         if ports.backup is not None and cut is not None:
             ports.backup.on_set_saved(cut)
         await self._delete_sets(OldSets())
@@ -823,7 +764,7 @@ class SnapshotScheduler:
         Returns the snapshot IDs of the remaining recent sets. These snapshots must stay published.
         Older pinned sets are left out, because the log can't be trimmed past a published snapshot.
         """
-        if self._damage is not None:  # An older set may be the only intact one.
+        if self._health.damage is not None:  # An older set may be the only intact one.
             return pinned_by(self._recent)
         kept = max(1, self._repository.retain - 1)
         replaces_newest = series.since_ms is not None and self.sets[0].series_ms == series.since_ms

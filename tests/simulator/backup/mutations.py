@@ -7,6 +7,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from perdure.node.snapshots import continuous_backup, erasure_history
+from perdure.node.snapshots.backup_health import BackupHealth
 from perdure.node.snapshots.backup_queue import BackupQueue
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
 from perdure.node.snapshots.increment_format import AppliedRecord, Increment, encode_increment
@@ -144,7 +145,7 @@ MUTATIONS = [
     Mutation(
         "saved",
         "a set's objects are checked",
-        patch.multiple(SnapshotScheduler, _check_members=_succeed, _check_saved=_succeed),
+        patch.multiple(BackupHealth, check_members=_succeed, check_saved=_succeed),
     ),
     Mutation(
         "exact-restore",
