@@ -63,6 +63,7 @@ from perdure.node.snapshots.policy import (
 from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_lag import SetLag
+from perdure.node.snapshots.snapshot_files import list_set_names
 from perdure.node.snapshots.snapshot_format import (
     SavedRegisters,
     SetMember,
@@ -289,6 +290,8 @@ class SnapshotScheduler:
 
     async def _scrub_own_generation(self, lsns: Mapping[int, int], is_pinned: bool) -> bool:
         """Returns True once this generation has no erased data outside of manual pins."""
+        if self._ports.coordinator is None:  # A cluster rereads its sets every minute.
+            await self._add_missed_sets()
         await self.pins.release_erased(lsns)
         await self._delete_sets(OldSets(max(RECENT_SETS_MIN, self.retain)))
         is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
@@ -588,6 +591,21 @@ class SnapshotScheduler:
         self.sets = await self._repository.sets()
         await self.pins.update(self._recent)
         self._sets_read_at = self._ports.clock.monotonic()
+
+    async def _add_missed_sets(self) -> None:
+        """Adds the older sets that a stale listing hid, so that they can be retired.
+
+        No known set is dropped, because this listing may be stale too.
+        """
+
+        def is_missed(name: str) -> bool:
+            known = [each.name for each in self.sets]
+            return bool(known) and name < known[0] and name not in known
+
+        if any(map(is_missed, await self._repository.call(list_set_names))):
+            async with self._lock:  # Otherwise, a set that is being retired could be added back.
+                missed = [each for each in await self._repository.sets() if is_missed(each.name)]
+                self.sets = sorted([*self.sets, *missed], key=lambda each: each.name, reverse=True)
 
     def _note_failure(self, error: PerdureError) -> None:
         self._failures += 1

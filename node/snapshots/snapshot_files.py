@@ -413,13 +413,17 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
     return None
 
 
+def list_set_names(store: ObjectStore) -> set[str]:
+    """Returns the names of the store's snapshot sets. The listing may be stale."""
+    return {name for item in store.list(SETS_PREFIX) if (name := parse_set_key(item.key))}
+
+
 def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
     """Yields the store's snapshot sets, newest first. Damaged sets are logged and skipped.
 
     A recently saved set may be missing, because an object store's listings can be stale.
     """
-    names = {name for item in store.list(SETS_PREFIX) if (name := parse_set_key(item.key))}
-    for name in sorted(names, reverse=True):
+    for name in sorted(list_set_names(store), reverse=True):
         try:
             document = read_set(store, name, fingerprint)
         except SnapshotDamaged as error:

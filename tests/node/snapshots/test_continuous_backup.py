@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +12,7 @@ from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.object_store import BucketFaults
 
 from perdure.cluster.metadata.register_store import Versioned
-from perdure.core.errors import ObjectStoreUnavailable
+from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
@@ -55,6 +56,14 @@ class Node(SchedulerHarness):
         """Appends a record to every partition."""
         await schedule_scrub(self.life.host.gateway, None)
         await asyncio.sleep(wait_s)
+
+    def hiding_sets(self):
+        list_all = self.store.list
+
+        def list_without_sets(*arguments):
+            return (each for each in list_all(*arguments) if not each.key.startswith("sets/"))
+
+        return mock.patch.object(self.store, "list", list_without_sets)
 
     def applied(self) -> dict[int, int]:
         return dict(enumerate(p.processor.store.applied_lsn for p in self.life.host.partitions))
@@ -345,19 +354,14 @@ def test_erasure_waits_for_an_upload_from_before_it() -> None:
     play(body)
 
 
-def test_pruning_waits_for_a_listing_that_shows_the_sets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_waits_for_a_listing_that_shows_the_sets() -> None:
     async def body(node: Node) -> None:
         hidden = await node.take_changed()
         await node.change(2)
         node.store.put(increment_key(stray := replace(hidden.log, chain=chain_name(0, 0, 0))), b"")
-        stored, list_all = set(list_increments(node.store)), node.store.list
+        stored = set(list_increments(node.store))
         assert hidden.log in stored
-
-        def list_without_sets(*arguments):
-            return (each for each in list_all(*arguments) if not each.key.startswith("sets/"))
-
-        with monkeypatch.context() as patch:
-            patch.setattr(node.store, "list", list_without_sets)
+        with node.hiding_sets():
             await node.restart()
             await asyncio.sleep(5)
         assert set(list_increments(node.store)) == stored
@@ -366,6 +370,30 @@ def test_pruning_waits_for_a_listing_that_shows_the_sets(monkeypatch: pytest.Mon
         await node.take_changed()
         await asyncio.sleep(2)
         assert hidden.log not in list_increments(node.store)
+
+    play(body)
+
+
+@pytest.mark.parametrize("has_pin", [False, True])
+def test_erasure_deletes_sets_that_were_unlisted_at_startup(has_pin: bool) -> None:
+    async def body(node: Node) -> None:
+        pin = await node.scheduler.pins.pin("newest", dry_run=not has_pin)
+        hidden = await node.take_changed()
+        await node.change(2)
+        with node.hiding_sets():
+            await node.restart()
+        await schedule_scrub(node.life.host.gateway, 0)
+        erased = node.applied()
+        await node.take_changed(2)
+        if has_pin:
+            with pytest.raises(ErasedDataPinned):
+                await node.scheduler.delete_before(erased)
+            verify_set(node.store, find_set(node.store, pin.name), lambda _: None)
+        else:
+            assert await node.scheduler.delete_before(erased)
+        assert set_key(hidden.name) not in node.bucket.objects
+        await node.change(2)
+        node.assert_backed_up(1)
 
     play(body)
 
