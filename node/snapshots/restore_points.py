@@ -4,7 +4,6 @@ That state is the newest set from before the time, plus the increments that had 
 older state never stands in for one that has been deleted. These functions do blocking I/O.
 """
 
-from contextlib import suppress
 from itertools import zip_longest
 
 import msgspec
@@ -16,7 +15,7 @@ from perdure.node.snapshots.generations import Generation, open_folder, read_gen
 from perdure.node.snapshots.log_tail import Tail, has_increment
 from perdure.node.snapshots.restore import Backup, find_backup
 from perdure.node.snapshots.snapshot_files import list_sets, read_latest
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.snapshot_format import Predecessor, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 
@@ -41,6 +40,7 @@ def select_backup(destination: ObjectStore, name: str | None, until_ms: int | No
         return named
     generations = read_generations(destination)
     candidates = [named.generation] if name else generations
+    alternative = ""
     for generation in candidates:
         if name is None and generation.created_ms > until_ms:
             continue
@@ -55,12 +55,16 @@ def select_backup(destination: ObjectStore, name: str | None, until_ms: int | No
                 backup = Backup(store, generation, document, generation != generations[0])
                 if (tail := _open_tail_until(backup, following, until_ms)) is not None:
                     return replace(backup, tail=tail)
+                alternative = (
+                    f". To restore the earlier state of {format_time(document.state_ms)} instead, "
+                    f"name the set {document.name} without a time"
+                )
                 break
         break
     where = f" in generation {named.generation.number}" if name else ""
     raise SnapshotNotFound(
         f"the state of {format_time(until_ms)} isn't retained{where}: run `perdure snapshots list` "
-        "to see the periods that can be restored"
+        f"to see the periods that can be restored{alternative}"
     )
 
 
@@ -70,14 +74,11 @@ def list_periods(destination: ObjectStore, generation: Generation) -> list[Perio
     sets = _read_sets(store, generation, [])
     periods: list[Period] = []
     for document, following in zip_longest(sets, sets[1:]):
-        first_ms = last_ms = document.state_ms
+        first_ms = document.state_ms
         if following is not None:
             last_ms = _retained_until(store, document, following)
         else:
-            tail = Tail(store, document)
-            with suppress(SnapshotDamaged, SnapshotForeign):  # Only the set itself is certain then.
-                tail.skip_to_end()
-                last_ms = max(last_ms, tail.recovery_ms)
+            last_ms = _last_state_ms(store, document)
         if periods and first_ms <= periods[-1].last_ms + 1:
             first_ms = periods.pop().first_ms
         periods.append(Period(first_ms, last_ms))
@@ -109,8 +110,10 @@ def _open_tail_until(backup: Backup, following: SnapshotSet | None, until_ms: in
 
 def _retained_until(store: ObjectStore, document: SnapshotSet, following: SnapshotSet) -> int:
     """Returns the last time that is restored from ``document``, given the next retained set."""
-    start, end = document.log, following.log
-    if start is not None and end is not None and start.chain == end.chain:
+    start, end, predecessor = document.log, following.log, following.predecessor
+    is_same_chain = start is not None and end is not None and start.chain == end.chain
+    had_tail = predecessor == Predecessor(document.name, has_tail=True)
+    if start is not None and (is_same_chain or had_tail):
         is_retained = start == end or has_increment(store, start)
     else:
         is_retained = not _is_retired(store, document)
@@ -119,7 +122,19 @@ def _retained_until(store: ObjectStore, document: SnapshotSet, following: Snapsh
     series_ms = following.series_ms
     if series_ms is not None and document.created_ms < series_ms < following.created_ms:
         return max(document.state_ms, series_ms - 1)  # The sets since then have been replaced.
+    if not is_same_chain and predecessor is not None and predecessor.name > document.name:
+        return _last_state_ms(store, document)  # A deleted set may have followed at any time.
     return max(document.state_ms, following.state_ms - 1)
+
+
+def _last_state_ms(store: ObjectStore, document: SnapshotSet) -> int:
+    """Returns the time of a set's last increment, or of the set itself if it has none."""
+    tail = Tail(store, document)
+    try:
+        tail.skip_to_end()
+    except (SnapshotDamaged, SnapshotForeign):  # Only the set itself is certain then.
+        return document.state_ms
+    return max(document.state_ms, tail.recovery_ms)
 
 
 def _is_retired(store: ObjectStore, document: SnapshotSet) -> bool:

@@ -50,6 +50,7 @@ from perdure.node.snapshots.increment_pruning import (
     list_increments,
 )
 from perdure.node.snapshots.key_rotation import reencrypt_documents
+from perdure.node.snapshots.log_tail import list_increments_from
 from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import (
     RECENT_SETS_MIN,
@@ -65,6 +66,7 @@ from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_savin
 from perdure.node.snapshots.set_lag import SetLag
 from perdure.node.snapshots.snapshot_files import list_set_names
 from perdure.node.snapshots.snapshot_format import (
+    Predecessor,
     SavedRegisters,
     SetMember,
     SnapshotSet,
@@ -686,6 +688,7 @@ class SnapshotScheduler:
             series_ms=series.since_ms,
             is_extra=series.is_extra,
             cut_ms=cut.time_ms if cut is not None else None,
+            predecessor=await self._describe_predecessor(cut),
         )
         await self._health.check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)
@@ -696,6 +699,15 @@ class SnapshotScheduler:
         took_ms = round((ports.clock.monotonic() - began) * 1000)
         log.info("snapshots.taken", set=document.name, reason=reason, took_ms=took_ms)
         return document
+
+    async def _describe_predecessor(self, cut: Cut | None) -> Predecessor | None:
+        if (newest := self._newest) is None:
+            return None
+        start = newest.log
+        if start is None or (cut is not None and cut.position.chain == start.chain):
+            return Predecessor(newest.name, has_tail=False)
+        listed = await self._repository.call(partial(list_increments_from, start=start))
+        return Predecessor(newest.name, has_tail=start in listed)
 
     async def _take_local(
         self, series: Series

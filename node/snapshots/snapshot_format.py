@@ -172,6 +172,14 @@ class SplitSource(msgspec.Struct, frozen=True):
     lsns: tuple[int, ...]
 
 
+class Predecessor(msgspec.Struct, frozen=True):
+    """The newest set at the time when another was taken."""
+
+    name: str
+    # True if it was seen to have increments, in a chain that has ended.
+    has_tail: bool
+
+
 class SnapshotSet(Document, frozen=True, kw_only=True):
     """A complete backup: a consistent snapshot of every partition, plus the metadata."""
 
@@ -195,6 +203,8 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     is_extra: bool = False
     # When the tables were frozen, which is after ``created_ms``. None without continuous backup.
     cut_ms: int | None = None
+    # Tells deleted states from those that were never saved. None if no earlier set was known.
+    predecessor: Predecessor | None = None
     split_from: SplitSource | None = None
 
     @property

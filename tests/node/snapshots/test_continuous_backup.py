@@ -12,7 +12,7 @@ from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.environment.object_store import BucketFaults
 
 from perdure.cluster.metadata.register_store import Versioned
-from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable
+from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable, SnapshotNotFound
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
@@ -28,7 +28,7 @@ from perdure.node.snapshots.increment_format import (
 from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.restore import find_set, verify_set
-from perdure.node.snapshots.restore_points import list_periods
+from perdure.node.snapshots.restore_points import list_periods, select_backup
 from perdure.node.snapshots.snapshot_format import manifest_key, set_key
 from perdure.node.snapshots.takeover import survey
 from perdure.storage.object_store import DirectoryStore
@@ -394,6 +394,33 @@ def test_erasure_deletes_sets_that_were_unlisted_at_startup(has_pin: bool) -> No
         assert set_key(hidden.name) not in node.bucket.objects
         await node.change(2)
         node.assert_backed_up(1)
+
+    play(body)
+
+
+@pytest.mark.parametrize("deleted", ["set", "increments"])
+def test_rewind_to_a_deleted_state_is_refused_and_names_the_pin(deleted: str) -> None:
+    async def body(node: Node) -> None:
+        await node.restart()
+        pin = await node.scheduler.pins.pin("newest")
+        await node.change(2)
+        until_ms = node.life.clock.now_ms()
+        await asyncio.sleep(1)
+        await node.restart()
+        assert select_backup(node.store, None, until_ms).tail.numbers
+        if deleted == "set":
+            saved_ms = node.increments()[-1].closed_ms
+            await node.change(2)
+            until_ms = node.life.clock.now_ms() - 1
+            await node.restart()
+        else:  # Nothing has changed, so the pin's snapshots stay published.
+            saved_ms = pin.state_ms
+            await node.scheduler.create()
+        await asyncio.sleep(2)
+        with pytest.raises(SnapshotNotFound, match=pin.name):
+            select_backup(node.store, None, until_ms)
+        assert select_backup(node.store, None, saved_ms).document.name == pin.name
+        assert list_periods(node.store, read_generations(node.store)[0])[0].last_ms == saved_ms
 
     play(body)
 
