@@ -5,6 +5,7 @@ Functions that access the store do blocking I/O and are idempotent.
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from perdure.core.clock import Clock
 from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
 from perdure.node.snapshots.listings import add_sets, select_keys
@@ -19,6 +20,32 @@ from perdure.storage.object_store import ListedObject, ObjectStore
 
 # How many increments are deleted after each check for a later generation.
 INCREMENTS_DELETED_MAX = 32
+# How long pruning keeps listing all increments, to find writes that arrive after their timeout.
+FULL_LISTINGS_MS = 3_600_000
+
+
+class PruningCursor:
+    """Where pruning starts to list increments, in order to skip a bucket's delete markers.
+
+    The cursor moves to the oldest increment of each listing, so it never passes one that was kept.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        # Only later keys are listed.
+        self.after = ""
+        self._clock = clock
+        self.rewind()
+
+    def advance(self, listed: Iterable[ListedObject]) -> None:
+        """Skips everything before a listing's increments, unless the cursor was just rewound."""
+        keys = [each.key for each in listed if parse_increment_key(each.key)]
+        if keys and self._clock.monotonic() >= self._held_until:
+            self.after = min(keys)[:-1]  # This sorts just before the key.
+
+    def rewind(self) -> None:
+        """Returns to the beginning, and stays there for ``FULL_LISTINGS_MS``."""
+        self.after = ""
+        self._held_until = self._clock.monotonic() + FULL_LISTINGS_MS / 1000
 
 
 def list_increments(store: ObjectStore) -> list[ChainPosition]:

@@ -44,6 +44,7 @@ from perdure.node.snapshots.consistent_cut import take_cut
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
 from perdure.node.snapshots.increment_format import LOG_PREFIX
 from perdure.node.snapshots.increment_pruning import (
+    PruningCursor,
     delete_increments,
     find_old_increments,
     has_erased_data,
@@ -171,6 +172,7 @@ class SnapshotScheduler:
         self._attempted_ms = 0  # the timestamp of the last set that this process began
         self._last_saved: str | None = None  # the name of the last set that this process saved
         self._is_collection_due = self._is_pruning_due = False
+        self._cursor = PruningCursor(ports.clock)
         health_ports = BackupHealthPorts(
             repository=self._repository,
             backup=ports.backup,
@@ -558,6 +560,7 @@ class SnapshotScheduler:
         # A chain's first set is more urgent, unless it may be failing for lack of space.
         if self._is_collection_due and (self._last_failure or not self._needs_chain):
             self._is_collection_due, self._is_pruning_due = False, True
+            self._cursor.rewind()
             for processor in self._ports.processors():
                 await self._repository.collect(processor.partition, pinned_by(self.sets))
             await self._repository.delete_expired_generations()
@@ -629,7 +632,9 @@ class SnapshotScheduler:
         therefore deleted unless this process has saved the newest set itself.
         """
         self._is_pruning_due = False
-        stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX)))
+        after = self._cursor.after
+        stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX, after)))
+        self._cursor.advance(stored)
         if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
             kept = max(RECENT_SETS_MIN, self.retain)
             find = partial(find_old_increments, stored=stored, recent=self._recent, kept=kept)
@@ -642,6 +647,7 @@ class SnapshotScheduler:
         # Look at the queue first, so that an upload can't slip between the two checks.
         backup = self._ports.backup
         pending = backup.pending_positions() if backup is not None else []
+        self._cursor.rewind()
         await self._prune_increments()
         stored = await self._repository.call(list_increments)
         return not has_erased_data([*pending, *stored], self._recent, lsns)

@@ -17,7 +17,13 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
-from perdure.node.snapshots import backup_queue, continuous_backup, repository
+from perdure.node.snapshots import (
+    backup_queue,
+    continuous_backup,
+    increment_pruning,
+    repository,
+    scheduler,
+)
 from perdure.node.snapshots.generations import read_generations
 from perdure.node.snapshots.increment_format import (
     Increment,
@@ -29,7 +35,7 @@ from perdure.node.snapshots.increment_pruning import list_increments
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.restore import find_set, verify_set
 from perdure.node.snapshots.restore_points import list_periods, select_backup
-from perdure.node.snapshots.snapshot_format import manifest_key, set_key
+from perdure.node.snapshots.snapshot_format import ChainPosition, manifest_key, set_key
 from perdure.node.snapshots.takeover import survey
 from perdure.storage.object_store import DirectoryStore
 
@@ -421,6 +427,35 @@ def test_rewind_to_a_deleted_state_is_refused_and_names_the_pin(deleted: str) ->
             select_backup(node.store, None, until_ms)
         assert select_backup(node.store, None, saved_ms).document.name == pin.name
         assert list_periods(node.store, read_generations(node.store)[0])[0].last_ms == saved_ms
+
+    play(body)
+
+
+@pytest.mark.parametrize("occasion", ["scrub", "daily"])
+def test_pruning_lists_deleted_ranges_only_on_occasion(occasion: str, monkeypatch) -> None:
+    monkeypatch.setattr(increment_pruning, "FULL_LISTINGS_MS", 10_000)
+
+    async def body(node: Node) -> None:
+        async def take_and_prune() -> None:
+            await node.take_changed()
+            await asyncio.sleep(2)
+
+        await asyncio.sleep(10)
+        await take_and_prune()
+        node.store.put(late := increment_key(ChainPosition(chain_name(0, 0, 0), 0)), b"")
+        await take_and_prune()
+        assert late in node.bucket.objects
+        assert list_increments(node.store)[1] == node.scheduler.sets[1].log
+        if occasion == "scrub":
+            assert await node.scheduler.delete_before({0: 0})
+        else:
+            with mock.patch.object(scheduler, "OBJECT_STORE_TEST_MS", 10_000):
+                await asyncio.sleep(2)
+        assert late not in node.bucket.objects
+        await take_and_prune()
+        node.store.put(late, b"")
+        await take_and_prune()
+        assert late not in node.bucket.objects
 
     play(body)
 
