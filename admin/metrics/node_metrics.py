@@ -550,6 +550,12 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
         "Failed attempts to take snapshots or to reach the object store.",
         lambda s: s.failures,
     ),
+    counter(
+        "perdure_snapshots_deletions_skipped_total",
+        "Cleanups that kept old backup objects in case they are still needed. The log has the "
+        "reason.",
+        lambda s: s.deletions_skipped,
+    ),
     gauge(
         "perdure_snapshots_newest_timestamp_seconds",
         "Unix time of the newest snapshot set known to this node, or 0 if there is none. In a "

@@ -24,7 +24,7 @@ from perdure.node.snapshots.generations import (
     read_generations,
 )
 from perdure.node.snapshots.increment_format import LOG_PREFIX
-from perdure.node.snapshots.listings import add_sets, packs_of, select_keys
+from perdure.node.snapshots.listings import Doubts, add_sets, packs_of, select_keys
 from perdure.node.snapshots.pins import read_pins
 from perdure.node.snapshots.retention import (
     AbandonedFolder,
@@ -45,7 +45,7 @@ _PREFIXES = (SETS_PREFIX, "p/", LOG_PREFIX)
 _FOLDER = re.compile(FOLDERS_PREFIX + r"([0-9a-f]{32})-\d+/")
 
 
-def prune_expired(own: OwnGeneration, now_ms: int) -> None:
+def prune_expired(own: OwnGeneration, now_ms: int, doubts: Doubts | None = None) -> None:
     """Deletes the generations that were replaced at least ``GENERATION_RETENTION_MS`` ago.
 
     Manually pinned sets are kept. Nothing is deleted until ``own`` contains a snapshot set.
@@ -58,10 +58,10 @@ def prune_expired(own: OwnGeneration, now_ms: int) -> None:
         sweep = ExpiredGeneration(
             replaced_ms=successor.created_ms, now_ms=now_ms, has_newer_set=has_set
         )
-        _sweep_folder(own.destination, generation.folder, generation.fingerprint, sweep)
+        _sweep_folder(own.destination, generation.folder, generation.fingerprint, sweep, doubts)
 
 
-def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
+def prune_erased(own: OwnGeneration, lsns: Mapping[int, int], doubts: Doubts | None = None) -> bool:
     """Deletes old or abandoned generations that may contain erased data.
 
     ``lsns`` maps each partition to the LSN before which data was erased. Nothing is deleted until
@@ -81,7 +81,7 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     has_set, is_gone = bool(folders) and _has_set(own), True
     for folder, (fingerprint, exposure) in folders.items():
         sweep = ErasedGeneration(exposure=exposure, has_newer_set=has_set)
-        is_gone &= _sweep_folder(destination, folder, fingerprint, sweep)
+        is_gone &= _sweep_folder(destination, folder, fingerprint, sweep, doubts)
     return is_gone
 
 
@@ -105,14 +105,20 @@ def delete_abandoned(destination: ObjectStore, folder: str, fingerprint: str) ->
     return _sweep_folder(destination, folder, fingerprint, AbandonedFolder())
 
 
-def _sweep_folder(destination: ObjectStore, folder: str, fingerprint: str, sweep: Sweep) -> bool:
+def _sweep_folder(
+    destination: ObjectStore,
+    folder: str,
+    fingerprint: str,
+    sweep: Sweep,
+    doubts: Doubts | None = None,
+) -> bool:
     """Deletes what a sweep selects in a folder. Returns True if nothing is left to delete.
 
     ``cluster.json`` is kept, so that a cluster running an earlier release can't claim the folder.
     """
     store = open_folder(destination, folder)
     listing = _read_listing(store, fingerprint, *_PREFIXES)
-    if select_keys(listing, sweep):
+    if select_keys(listing, sweep, doubts):
         count = 0
         # Delete the sets first. None can be pinned after that, so the later passes see every pin.
         for prefix in _PREFIXES:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from perdure.core.clock import Clock
 from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.increment_format import LOG_PREFIX, parse_increment_key
-from perdure.node.snapshots.listings import add_sets, select_keys
+from perdure.node.snapshots.listings import Doubts, add_sets, select_keys
 from perdure.node.snapshots.retention import (
     Listing,
     OldIncrements,
@@ -54,7 +54,11 @@ def list_increments(store: ObjectStore) -> list[ChainPosition]:
 
 
 def find_old_increments(
-    store: ObjectStore, stored: Sequence[ListedObject], recent: Sequence[SnapshotSet], kept: int
+    store: ObjectStore,
+    stored: Sequence[ListedObject],
+    recent: Sequence[SnapshotSet],
+    kept: int,
+    doubts: Doubts,
 ) -> tuple[list[str], bool]:
     """Returns the keys in ``stored`` that follow no recent set, and whether the listing was stale.
 
@@ -65,7 +69,7 @@ def find_old_increments(
     if not plan_deletions(listing, sweep).keys:
         return [], False
     listing = add_sets(store, recent[0].fingerprint, listing)
-    return select_keys(listing, sweep), sweep.last_saved in listing.unlisted
+    return select_keys(listing, sweep, doubts), sweep.last_saved in listing.unlisted
 
 
 def has_erased_data(

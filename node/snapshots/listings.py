@@ -3,6 +3,7 @@
 Functions that take a store do blocking I/O.
 """
 
+import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import SnapshotDamaged
@@ -21,11 +22,19 @@ from perdure.storage.object_store import ObjectStore
 log = logger("snapshots")
 
 
-def select_keys(listing: Listing, sweep: Sweep) -> list[str]:
-    """Returns the keys that a sweep may delete, and logs a warning if it keeps any in doubt."""
+class Doubts(msgspec.Struct):
+    """Counts the sweeps that have kept objects in doubt."""
+
+    count: int = 0
+
+
+def select_keys(listing: Listing, sweep: Sweep, doubts: Doubts | None = None) -> list[str]:
+    """Returns the keys that a sweep may delete. A doubt is logged, and counted in ``doubts``."""
     plan = plan_deletions(listing, sweep)
     if plan.doubt is not None:
         log.warning("snapshots.deletion.skipped", reason=plan.doubt)
+        if doubts is not None:
+            doubts.count += 1
     return plan.keys
 
 

@@ -6,7 +6,7 @@ in DESIGN.md). These functions do blocking I/O.
 """
 
 from perdure.core.errors import ObjectStoreRefused
-from perdure.node.snapshots.listings import packs_of, select_keys
+from perdure.node.snapshots.listings import Doubts, packs_of, select_keys
 from perdure.node.snapshots.retention import Listing, UnusedPacks, plan_deletions
 from perdure.node.snapshots.snapshot_files import (
     list_sets,
@@ -24,7 +24,9 @@ from perdure.node.snapshots.snapshot_format import (
 from perdure.storage.object_store import ObjectStore
 
 
-def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> list[str]:
+def find_unused_packs(
+    store: ObjectStore, partition: int, fingerprint: str, doubts: Doubts | None = None
+) -> list[str]:
     """Returns the object keys of packs that no current or future snapshot can use.
 
     Raises:
@@ -43,7 +45,7 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
             packs[key] = None
         listing = Listing(objects=listed, latest=latest, packs=packs)
         if not plan_deletions(listing, UnusedPacks()).keys:  # More manifests can't change that.
-            return select_keys(listing, UnusedPacks())
+            return select_keys(listing, UnusedPacks(), doubts)
     others = _existing_snapshots(store, partition, fingerprint)
     for lsn, id in sorted(others - {(item.lsn, item.id) for item in latest.retained}):
         key = manifest_key(partition, lsn, id)
@@ -52,7 +54,7 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
                 packs[key] = packs_of(decode(stored.content, Manifest, key))
         except ObjectStoreRefused:
             packs[key] = None
-    return select_keys(Listing(objects=listed, latest=latest, packs=packs), UnusedPacks())
+    return select_keys(Listing(objects=listed, latest=latest, packs=packs), UnusedPacks(), doubts)
 
 
 def _existing_snapshots(

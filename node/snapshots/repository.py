@@ -32,7 +32,7 @@ from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.erasure_records import record_erasure
 from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
 from perdure.node.snapshots.generations import OwnGeneration
-from perdure.node.snapshots.listings import add_sets, select_keys
+from perdure.node.snapshots.listings import Doubts, add_sets, select_keys
 from perdure.node.snapshots.pack_pruning import find_unused_packs
 from perdure.node.snapshots.policy import (
     GaveUp,
@@ -131,6 +131,7 @@ class SnapshotRepository:
     def __init__(self, ports: RepositoryPorts, owner: SnapshotOwner, retain: int) -> None:
         self.owner = owner
         self.retain = retain
+        self.doubts = Doubts()
         self._ports = ports
         self._transfers = asyncio.Semaphore(SNAPSHOT_TRANSFERS_MAX)
         self._failed_uploads: list[tuple[int, int, str]] = []  # partition, LSN and id
@@ -251,7 +252,7 @@ class SnapshotRepository:
 
     async def delete_evicted(self, evicted: Sequence[SetMember]) -> None:
         """Deletes snapshots that have left ``latest.json``, unless a set may need them."""
-        keys = select_keys(await self._add_sets(Listing()), EvictedSnapshots(evicted))
+        keys = select_keys(await self._add_sets(Listing()), EvictedSnapshots(evicted), self.doubts)
         for member in evicted:
             if manifest_key(member.partition, member.snapshot.lsn, member.snapshot.id) in keys:
                 await self.delete(member.partition, member.snapshot)
@@ -269,7 +270,7 @@ class SnapshotRepository:
                 lost |= {newer.name}
             listing = Listing(sets=sets, pins=pins, lost=lost)
         by_key = {set_key(document.name): document for document in sets}
-        return [by_key[key] for key in select_keys(listing, sweep)]
+        return [by_key[key] for key in select_keys(listing, sweep, self.doubts)]
 
     async def delete_before(self, partition: int, lsn: int) -> bool:
         """Tries to delete a partition's objects from before ``lsn``. Returns True if none remains.
@@ -294,7 +295,7 @@ class SnapshotRepository:
         store = self._ports.store
         if not isinstance(store, OwnGeneration):
             return True
-        return await self._retry(partial(prune_erased, store, lsns))
+        return await self._retry(partial(prune_erased, store, lsns, self.doubts))
 
     async def is_inherited(self, lsns: Mapping[int, int]) -> bool:
         """Returns whether an erasure predates this generation, which then never held its data."""
@@ -317,8 +318,9 @@ class SnapshotRepository:
         """
         store = self._ports.store
         if isinstance(store, OwnGeneration):
+            now_ms = self._ports.clock.now_ms()
             try:
-                await self._retry(partial(prune_expired, store, self._ports.clock.now_ms()))
+                await self._retry(partial(prune_expired, store, now_ms, self.doubts))
             except PerdureError as error:  # This must not block new snapshots.
                 log.warning("snapshots.generation.retained", reason=str(error))
 
@@ -332,12 +334,13 @@ class SnapshotRepository:
         """
         store = self._ports.store
         try:
-            job = partial(find_unused_packs, store, partition, self.owner.fingerprint)
+            job = partial(find_unused_packs, store, partition, self.owner.fingerprint, self.doubts)
             unused = await self._retry(job)
         except ObjectStoreUnavailable:
             raise
         except PerdureError as error:
             # Don't block new snapshots, which will replace the unreadable one.
+            self.doubts.count += 1
             log.warning("snapshots.pruning.postponed", partition=partition, reason=str(error))
             return
         for key in unused:
@@ -380,7 +383,7 @@ class SnapshotRepository:
         # Sets can only spare orphans, so they needn't be read if there are none.
         if isinstance(sweep, ErasedSnapshots) or plan_deletions(listing, sweep).keys:
             listing = await self._add_sets(listing)
-        keys = select_keys(listing, sweep)
+        keys = select_keys(listing, sweep, self.doubts)
         for lsn, id in filter(None, map(parse_snapshot_key, keys)):
             await self._retry(partial(delete_snapshot, store, partition, lsn, id))
         await self.prune_packs(partition)

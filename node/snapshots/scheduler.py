@@ -354,6 +354,7 @@ class SnapshotScheduler:
             sets_taken=self._sets_taken,
             failures=self._failures + self._health.losses,
             last_failure=self._last_failure,
+            deletions_skipped=self._repository.doubts.count,
             newest_ms=self.sets[0].created_ms if self.sets else None,
             stored_bytes=sum(item.size for item in retained),
             archived={partition: self.archived_lsn(partition) or 0 for partition in known},
@@ -636,8 +637,10 @@ class SnapshotScheduler:
         stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX, after)))
         self._cursor.advance(stored)
         if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
-            kept = max(RECENT_SETS_MIN, self.retain)
-            find = partial(find_old_increments, stored=stored, recent=self._recent, kept=kept)
+            kept, doubts = max(RECENT_SETS_MIN, self.retain), self._repository.doubts
+            find = partial(
+                find_old_increments, stored=stored, recent=self._recent, kept=kept, doubts=doubts
+            )
             unused, is_stale = await self._repository.call(find)
             self._is_pruning_due |= is_stale  # The listing may be just as stale after the next set.
             await self._repository.call(partial(delete_increments, keys=unused))

@@ -40,6 +40,8 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     sets_taken: int
     failures: int
     last_failure: str | None
+    # How many times old objects were kept because they may still be needed.
+    deletions_skipped: int = 0
     # When the newest set was taken.
     newest_ms: int | None
     stored_bytes: int

@@ -367,10 +367,12 @@ def test_pruning_waits_for_a_listing_that_shows_the_sets() -> None:
         node.store.put(increment_key(stray := replace(hidden.log, chain=chain_name(0, 0, 0))), b"")
         stored = set(list_increments(node.store))
         assert hidden.log in stored
+        assert node.scheduler.statistics().deletions_skipped == 0
         with node.hiding_sets():
             await node.restart()
             await asyncio.sleep(5)
         assert set(list_increments(node.store)) == stored
+        assert node.scheduler.statistics().deletions_skipped > 0
         await asyncio.sleep(2)
         assert {stray, hidden.log} & set(list_increments(node.store)) == {hidden.log}
         await node.take_changed()
