@@ -37,10 +37,13 @@ def check_reachable(store: ObjectStore, document: SnapshotSet) -> None:
     if (owner := read_owner(store)) is None:
         raise SnapshotDamaged(f"{CLUSTER_KEY} is missing")
     check_owner(owner, document.fingerprint, CLUSTER_KEY)
-    if isinstance(store, OwnGeneration):
-        own = store.find()
-        if own not in read_generations(store.destination):
-            raise SnapshotDamaged(f"generations/ no longer leads to generation {own.number}")
+    # The first generation is at the root, so no other document leads to it.
+    if (
+        isinstance(store, OwnGeneration)
+        and (own := store.find()).number > 1
+        and own not in read_generations(store.destination)
+    ):
+        raise SnapshotDamaged(f"generations/ no longer leads to generation {own.number}")
     if read_set(store, document.name, document.fingerprint) is None:
         raise SnapshotDamaged(f"{set_key(document.name)} is missing")
 
