@@ -112,10 +112,14 @@ class FileMetadata:
     def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
         return self._watchers.add(prefix, on_change)
 
-    async def aclose(self) -> None:
-        """Waits for in-flight writes and shuts down the threads."""
+    async def wait_for_writes(self) -> None:
+        """Waits for the writes that are in flight, including those whose callers were cancelled."""
         if self._writes:
             await asyncio.wait(tuple(self._writes.values()))
+
+    async def aclose(self) -> None:
+        """Waits for in-flight writes and shuts down the threads."""
+        await self.wait_for_writes()
         if self._threads is not None:
             self._threads.close()
 

@@ -256,6 +256,7 @@ class NodeSnapshots:
         self._backup: ContinuousBackup | None = None
         self._run: Run | None = None
         self._backed_up: Sequence[LocalPartition] = ()
+        self._backed_up_registers: FileMetadata | None = None
         self._stop_deadline = 0.0
         self._unpack_numbers = count(1)
         self._tasks = TaskSet()
@@ -375,6 +376,9 @@ class NodeSnapshots:
 
         Close the runtime first, because its replicas may still be using these threads.
         """
+        if is_clean and self._backed_up_registers is not None:
+            # A cancelled request's write still takes effect, so the final increment needs it.
+            await self._backed_up_registers.wait_for_writes()
         if self._backup is not None:
             left_s = self._stop_deadline - self._context.clock.monotonic()
             await self._backup.finish(max(left_s, BACKUP_STOP_MS_MIN / 1000), is_clean=is_clean)
@@ -436,6 +440,7 @@ class NodeSnapshots:
         if self._store is None or interval_ms is None:
             return None
         assert isinstance(registers, FileMetadata) and self._run is not None
+        self._backed_up_registers = registers
         ports = ContinuousBackupPorts(
             store=self._store,
             thread=self._backup_thread,

@@ -1,8 +1,12 @@
 """A node with continuous backup survives lost disks, a faulty object store and its operator."""
 
+import asyncio
+from pathlib import Path
+
 import pytest
 from tests.simulator.backup.mutations import MUTATIONS, Mutation
-from tests.simulator.backup.simulation import run_seed
+from tests.simulator.backup.node_process import NodeProcess
+from tests.simulator.backup.simulation import BackupSimulation, run_seed
 from tests.simulator.node.simulated_node import Violation
 from tests.simulator.seeds import batches, chosen, repeatable
 
@@ -20,6 +24,23 @@ def test_restores_recover_what_was_promised(seeds: range, caplog: pytest.LogCapt
 def test_a_seed_always_gives_the_same_history() -> None:
     assert run_seed(3).history == run_seed(3).history
     assert run_seed(4).destination.bucket.objects == run_seed(4).destination.bucket.objects
+
+
+def test_clean_stop_saves_a_register_that_is_still_being_written(tmp_path: Path) -> None:
+    world = BackupSimulation(1, tmp_path)
+
+    async def main(process: NodeProcess) -> None:
+        await process.start(world._config, world.bank.app)
+        await asyncio.sleep(5)
+        metadata = process.components.runtime._ports.metadata
+        metadata._threads.hang()
+        process.loop.call_later(5, metadata._threads.resume)
+        await asyncio.gather(metadata.cas("example", None, b"value"), process.stop())
+        assert process.backup.statistics().lag_ms == 0
+
+    with world._simulated():
+        process = NodeProcess(world.dice, world.destination, world.history, world.time)
+        process.run(main(process))
 
 
 @pytest.mark.long
