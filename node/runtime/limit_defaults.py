@@ -31,23 +31,24 @@ class LimitDefaults:
         self._rules = rules
         self._clock = clock
         self._start_task = start_task
-        self._declared: dict[str, Rule] | None = None  # None until the registry is loaded
+        self._declared: dict[str, Rule] = {}
         self._pools = declared_pools(registry.registry)
         self._is_repairing = False
 
     def start(self) -> None:
         """Starts keeping the cluster rules in sync with the limits declared in the registry.
 
-        Call this after loading the rules and before loading the registry.
+        Call this after loading the rules and the registry.
         """
         self._rules.add_defaults = self._add_to
         self._registry.after_change = self._write
         self._registry.on_change(self._read_declarations)
         self._registry.on_change(self._warn_of_new_pools)
         self._rules.on_change(self._repair_if_outdated)
+        self._read_declarations()
 
     def _read_declarations(self) -> None:
-        known, self._declared = self._declared or {}, declared_rules(self._registry.registry)
+        known, self._declared = self._declared, declared_rules(self._registry.registry)
         for pattern, rule in self._declared.items():
             if rule.description and rule != known.get(pattern):
                 log.warning("pools.declarations.differ", pool=pattern, services=rule.declared_by)
@@ -60,8 +61,6 @@ class LimitDefaults:
                 log.warning("pools.joined", handler=handler, pool=pool, note=NEW_POOL_NOTICE)
 
     def _add_to(self, ruleset: Ruleset) -> Ruleset:
-        if self._declared is None:
-            return ruleset
         try:
             return with_defaults(ruleset, self._declared, self._clock.now_ms())
         except Unprocessable as error:  # operators must still be able to remove rules

@@ -74,12 +74,13 @@ class HookRepair:
         self._is_repairing = False
 
     def start(self) -> None:
-        """Starts checking for outdated hooks whenever the registry or the rules change.
+        """Checks for outdated hooks now, and whenever the registry or the rules change.
 
-        Call this after loading the rules and before loading the registry.
+        Call this after loading the rules and the registry.
         """
         self._registry.on_change(self._repair_if_outdated)
         self._rules.on_change(self._repair_if_outdated)
+        self._repair_if_outdated()
 
     def _repaired(self, ruleset: Ruleset) -> Ruleset:
         return forward_outdated(ruleset, self._registry.catalogue)
