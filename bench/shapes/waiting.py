@@ -126,6 +126,21 @@ def measure_burst(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
             yield {"most calls that ran while it waited": most}
 
 
+def measure_controls(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """Limiting, pausing and resuming a service that is working through a backlog"""
+    for size in sizes:
+        with nodes.start() as node:
+            node.administer("POST", "/perdure/services/Work/pause")
+            node.load("/Work/once/send", range(size))
+            figures = {"CPU until resumed, ms": _change(node, "POST", "services/Work/resume")}
+            node.wait_marked(FINISHED, size // 10)
+            limit = {"pattern": "*", "concurrency": 10}
+            figures["CPU until limited, ms"] = _change(node, "PUT", "limits", limit)
+            figures["CPU until paused, ms"] = _change(node, "POST", "services/Work/pause")
+            node.idle_usage()
+            yield figures
+
+
 def call_cpu_ms(node: Node, path: str = "/Other/ping") -> float:
     """Returns the CPU time that server and worker need for a trivial call: a median of rounds."""
     used = [node.idle_usage().cpu_s]
@@ -133,6 +148,13 @@ def call_cpu_ms(node: Node, path: str = "/Other/ping") -> float:
         node.load(path, range(_CALLS), clients=32)
         used.append(node.usage().cpu_s)
     return median(after - before for before, after in pairwise(used)) / _CALLS * 1e3
+
+
+def _change(node: Node, method: str, path: str, body: object = None) -> float:
+    """Returns the server's CPU time during an admin request, including that for other work."""
+    before = node.usage().server
+    node.administer(method, f"/perdure/{path}", body)
+    return (node.usage().server.cpu_s - before.cpu_s) * 1e3
 
 
 def _estimate_due_in_s(nodes: Nodes, size: int) -> float:
@@ -286,6 +308,7 @@ SHAPES = {
     "waiting": Shape(
         measure_waiting, (600, 6_000), (Target("CPU per call, ms", 1.2, is_ratio=True),)
     ),
+    "controls": Shape(measure_controls, (3_000, 30_000)),
     "burst": Shape(
         measure_burst, (1_000, 10_000), (Target("most calls that ran while it waited", 200),)
     ),
