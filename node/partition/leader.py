@@ -521,7 +521,7 @@ class Leader:
         for part in self._parts:
             part.stop()
         abandoned = self._log.abandon() if self._log is not None else ()
-        for proposed in abandoned:
+        for proposed in (*self._processor.abandon(), *abandoned):
             if proposed.on_lost is not None:
                 proposed.on_lost(error)
         if self.failure_log is not None:

@@ -27,6 +27,7 @@ from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation, invariant
 from perdure.core.limits import MEMTABLE_BYTES_MAX, MEMTABLE_FLUSH_BYTES, PARTITIONS_SINGLE_NODE
 from perdure.core.structured_logging import logger
+from perdure.core.timer import Timer
 from perdure.engine.commands.actions import Action, Outcome
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.commands.commands import Command, CompareTables, decode_command
@@ -42,8 +43,13 @@ log = logger("partition")
 BATCH_DELAY_FACTOR_MAX = 3
 # A memtable that hasn't reached its size limit is flushed after this interval.
 MEMTABLE_FLUSH_INTERVAL_MS = 1_000
+# A partition yields to the event loop after applying this much, which takes about 10 ms. A large
+# fan-out commits thousands of records at a time.
+APPLY_BYTES_PER_ITERATION = 32 * 1024
 
 
+# Added to each record's size, for the work that even an empty record causes.
+_RECORD_OVERHEAD_BYTES = 256
 _PARTITION = int(ProducerKind.PARTITION)
 _FLUSH_RETRY_SECONDS = 1.0
 # Flushing a large result competes with sending it, so the response gets a head start.
@@ -152,6 +158,7 @@ class Processor:
         self._loop = asyncio.get_running_loop()
         self._committed: deque[_Committed] = deque()
         self._is_applying = False
+        self._next_slice = Timer()
         self._applied_count = 0
         self._flush_timer: asyncio.TimerHandle | None = None
         self._is_flush_near = False
@@ -212,6 +219,18 @@ class Processor:
             ]
         )
         self._drain()
+
+    def abandon(self) -> list[Proposed]:
+        """Returns the proposals that are committed but not applied, and drops their callbacks.
+
+        The records are still applied, but a former leader can't act on their outcomes.
+        """
+        abandoned = [proposed for *_, proposed in self._committed]
+        self._committed = deque(
+            (lsn, epoch, record, Proposed(proposed.command, None))
+            for lsn, epoch, record, proposed in self._committed
+        )
+        return abandoned
 
     def when_applied(self, on_applied: Callable[[], None]) -> None:
         """Calls ``on_applied`` once all committed records are applied, or the partition halts."""
@@ -282,19 +301,25 @@ class Processor:
         self._on_failure(error)
 
     def _drain(self) -> None:
-        if self._is_paused or self._is_comparison_due:
+        if self._is_paused or self._is_comparison_due or self._next_slice.is_pending:
             return
         if self._is_applying:
             # Re-entered from a callback of the loop below, which will pick up the new records.
             return
         self._is_applying = True
+        budget = APPLY_BYTES_PER_ITERATION
         try:
             while self._committed and self.halted is None and not self._is_paused:
+                if budget <= 0:
+                    self._next_slice.start_soon(self._drain)
+                    break
                 # A full memtable can't be flushed while another flush runs or flushes are held.
                 is_waiting = self._is_held or self.store.frozen is not None
                 if is_waiting and self.store.active.bytes > MEMTABLE_BYTES_MAX:
                     return  # the end of the flush, or ``release_flushes``, calls this again
-                self._apply_committed(self._committed.popleft())
+                lsn, epoch, record, context = self._committed.popleft()
+                budget -= len(record.payload) + _RECORD_OVERHEAD_BYTES
+                self._apply_committed(lsn, epoch, record, context)
                 if self._is_comparison_due:
                     return
         finally:
@@ -308,8 +333,9 @@ class Processor:
         for callback in callbacks:
             callback()
 
-    def _apply_committed(self, item: _Committed) -> None:
-        lsn, epoch, record, context = item
+    def _apply_committed(
+        self, lsn: int, epoch: int, record: Proposal | Record, context: Proposed
+    ) -> None:
         command = context.command
         origin = None
         if record.producer_kind == _PARTITION:
@@ -317,7 +343,8 @@ class Processor:
         try:
             outcome, actions = self._apply(lsn, epoch, record.created_at_ms, command, origin)
         except InvariantViolation as violation:
-            self._committed.appendleft(item)  # so that its proposer gets the error, too
+            # Put the record back, so that its proposer gets the error, too.
+            self._committed.appendleft((lsn, epoch, record, context))
             self._halt(violation)
             return
         except DataDirectoryTooNew as error:
@@ -454,11 +481,13 @@ class Processor:
             self._on_flushes_idle = on_idle
 
     def close(self) -> None:
-        """Cancels the flush timer and prevents any further flushes.
+        """Stops applying records and prevents any further flushes.
 
         Unflushed changes can be replayed from the log.
         """
         self._is_closed = True
+        self._next_slice.cancel()
+        self._committed.clear()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
 

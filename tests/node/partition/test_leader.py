@@ -9,7 +9,7 @@ from tests.simulator.node import simulated_node
 from tests.simulator.node.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX
-from perdure.core.errors import PerdureError, ReadOnly
+from perdure.core.errors import OutcomeUnknown, PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
 from perdure.core.limits import TIMERS_PER_RECORD_MAX
 from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
@@ -66,6 +66,25 @@ def test_old_announcement_does_not_restart_leadership(
         return is_leading
 
     assert run(1, work) is is_broken
+
+
+def test_proposal_that_is_not_applied_when_the_term_ends_has_an_unknown_outcome() -> None:
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local, responses = life.host.partitions[0], []
+        local.processor.pause()
+        local.leader.propose(Kill(make_invocation_id(0, 1)), 0, responses.append, responses.append)
+        await asyncio.sleep(1)
+        last_lsn = local.processor.next_lsn - 1
+        assert local.processor.store.applied_lsn < last_lsn
+        local.leader.step_down()
+        local.processor.resume()
+        assert local.processor.store.applied_lsn == last_lsn
+        await life.host.close()
+        assert [type(each) for each in responses] == [OutcomeUnknown]
+
+    run(1, work)
 
 
 def test_read_only_leader_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -162,6 +162,36 @@ def test_more_partitions_flush_less_often(partition_count: int, seconds: int) ->
     run(0, work)
 
 
+def test_large_batch_is_applied_over_several_iterations(tmp_path: Path) -> None:
+    async def work() -> None:
+        env, processor = _processor(tmp_path, DelayedThread(disk_fails=False), [], [])
+        processor.feed(_record(lsn, _INVOKE) for lsn in range(2, 500))
+        first_slice = processor.store.applied_lsn
+        processor.feed([_record(500, _INVOKE)])
+        assert 1 < first_slice == processor.store.applied_lsn < 150
+        applied = asyncio.Event()
+        processor.when_applied(applied.set)
+        await applied.wait()
+        assert processor.store.applied_lsn == 500
+        processor.close()
+        env.close()
+
+    asyncio.run(work())
+
+
+def test_nothing_is_applied_after_close(tmp_path: Path) -> None:
+    async def work() -> None:
+        env, processor = _processor(tmp_path, DelayedThread(disk_fails=False), [], [])
+        processor.feed(_record(lsn, _INVOKE) for lsn in range(2, 500))
+        first_slice = processor.store.applied_lsn
+        processor.close()
+        env.close()
+        await asyncio.sleep(0)
+        assert (processor.store.applied_lsn, processor.halted) == (first_slice, None)
+
+    asyncio.run(work())
+
+
 def _processor(
     folder: Path, thread: DelayedThread, durable: list[int], failures: list[BaseException]
 ) -> tuple[LmdbStore, Processor]:

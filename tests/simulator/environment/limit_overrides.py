@@ -37,7 +37,11 @@ OVERRIDES: tuple[tuple[ModuleType, str, tuple[int, ...]], ...] = (
 def drawn(dice: random.Random) -> Generator[None]:
     """Overrides some limits while the block runs."""
     before = [(module, name, getattr(module, name)) for module, name, _ in OVERRIDES]
+    before.append((processor, "APPLY_BYTES_PER_ITERATION", processor.APPLY_BYTES_PER_ITERATION))
     try:
+        # Uses a generator of its own, so that pinned seeds keep their other choices.
+        if random.Random(hash(dice.getstate()[1])).random() < 0.4:
+            processor.APPLY_BYTES_PER_ITERATION = 1
         for module, name, extremes in OVERRIDES:
             if dice.random() < 0.4:
                 setattr(module, name, dice.choice(extremes))
