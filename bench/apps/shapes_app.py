@@ -100,12 +100,18 @@ class Store(Object):
 
 class Catalog(Object):
     entries = mapping(str)
+    tags = mapping(str)
 
     @handler
     async def fill(self, first: int, end: int) -> None:
+        self.tags["only"] = "tag"
         for number in range(first, end):
             self.entries[str(number)] = f"{number:0100}"
 
     @handler
     async def get(self, number: int) -> str | None:
         return await self.entries.get(str(number))
+
+    @handler
+    async def list_tags(self, number: int) -> list[str]:
+        return await self.tags.keys()

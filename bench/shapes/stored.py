@@ -50,15 +50,12 @@ def measure_chat(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
 
 def measure_mapping(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Reading one entry of a mapping"""
-    with nodes.start() as node:
-        for filled, size in pairwise((0, *sizes)):
-            for first in range(filled, size, _FILL_BATCH):
-                node.call(
-                    "/Catalog/a/fill", {"first": first, "end": min(first + _FILL_BATCH, size)}
-                )
-            before = node.idle_usage()
-            node.load("/Catalog/a/get", range(_READS), clients=1)
-            yield {"CPU per read, ms": (node.usage().cpu_s - before.cpu_s) / _READS * 1e3}
+    return _measure_catalog(nodes, sizes, "get")
+
+
+def measure_keys(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """Listing a mapping with one entry, in an object that also has a large mapping"""
+    return _measure_catalog(nodes, sizes, "list_tags")
 
 
 def measure_selection(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
@@ -111,6 +108,18 @@ def measure_expiry(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
             }
 
 
+def _measure_catalog(nodes: Nodes, sizes: Sequence[int], handler: str) -> Iterator[Figures]:
+    with nodes.start() as node:
+        for filled, size in pairwise((0, *sizes)):
+            for first in range(filled, size, _FILL_BATCH):
+                node.call(
+                    "/Catalog/a/fill", {"first": first, "end": min(first + _FILL_BATCH, size)}
+                )
+            before = node.idle_usage()
+            node.load(f"/Catalog/a/{handler}", range(_READS), clients=1)
+            yield {"CPU per read, ms": (node.usage().cpu_s - before.cpu_s) / _READS * 1e3}
+
+
 def _random_text(length: int) -> str:
     return base64.b85encode(os.urandom(length * 4 // 5)).decode().replace("{", ",")  # no "{n}"
 
@@ -141,12 +150,12 @@ def _take_snapshot(node: Node) -> None:
     )
 
 
+_READ_CPU = Target("CPU per read, ms", 1.5, is_ratio=True)
 SHAPES = {
     "payloads": Shape(measure_payloads, (10, 100), (Target("growth of worker memory, MB", 42),)),
     "chat": Shape(measure_chat, (60, 600), (Target("tables, MB", 20),)),
-    "mapping": Shape(
-        measure_mapping, (1_000, 100_000), (Target("CPU per read, ms", 1.5, is_ratio=True),)
-    ),
+    "mapping": Shape(measure_mapping, (1_000, 100_000), (_READ_CPU,)),
+    "keys": Shape(measure_keys, (1_000, 100_000), (_READ_CPU,)),
     "selection": Shape(
         measure_selection,
         (3_000, 30_000),
