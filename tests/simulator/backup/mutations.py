@@ -73,7 +73,7 @@ MUTATIONS = [
         "one-moment",
         "increments include changed registers",
         patch.object(continuous_backup, "encode_increment", _encode_without_registers),
-        first_seed=3,
+        first_seed=5,
     ),
     Mutation(
         "replay-matches",
@@ -91,7 +91,7 @@ MUTATIONS = [
         "never-waits",
         "a full queue is dropped",
         patch.object(BackupQueue, "is_overflowing", False),
-        first_seed=41,
+        first_seed=75,
     ),
     Mutation(
         "nothing-skipped",
@@ -129,18 +129,19 @@ MUTATIONS = [
         patch.multiple(
             SnapshotScheduler, _delete_erased_increments=_succeed, _prune_increments=_succeed
         ),
-        first_seed=7,
+        first_seed=29,
     ),
     Mutation(
         "retained: no newer set has",
         "an older disk leaves the backup alone",
         patch.object(Ownership, "_find_conflict", lambda *_: None),
+        first_seed=10,
     ),
     Mutation(
         "retained: an older generation",
         "a finished erasure is traced beyond the direct predecessor",
         patch.object(erasure_history, "_find_origin", _look_back_once),
-        first_seed=36,
+        first_seed=42,
     ),
     Mutation(
         "saved",
@@ -151,6 +152,6 @@ MUTATIONS = [
         "exact-restore",
         "a restore stops at the requested time",
         patch.object(Tail, "stop_at", lambda *_: None),
-        first_seed=16,
+        first_seed=18,
     ),
 ]
