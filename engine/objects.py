@@ -17,7 +17,13 @@ from perdure.engine.tables.invocations import (
     filed_service,
     result_bytes,
 )
-from perdure.engine.tables.keys import object_group, sequence_suffix, state_suffix, text_suffix
+from perdure.engine.tables.keys import (
+    object_group,
+    sequence_suffix,
+    state_suffix,
+    state_suffix_start,
+    text_suffix,
+)
 from perdure.engine.tables.objects import (
     Lock,
     Promise,
@@ -31,6 +37,12 @@ from perdure.engine.tables.partition_store import PartitionStore
 def state_entries(store: PartitionStore, group: bytes) -> list[StateEntry]:
     """Returns an object's state entries, sorted by key."""
     return _by_key(store.state.scan(group))
+
+
+def state_keys(store: PartitionStore, group: bytes, prefix: bytes) -> list[bytes]:
+    """Returns an object's state keys that start with ``prefix``, in order."""
+    rows = store.state.scan_prefix(group, state_suffix_start(prefix))
+    return sorted(entry.key for _, entry in rows if entry.key.startswith(prefix))
 
 
 def first_state_entries(

@@ -317,12 +317,14 @@ class ClearAllStateCommandMessage(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class GetLazyStateKeysCommandMessage(_message.Message):
-    __slots__ = ("result_completion_id", "name")
+    __slots__ = ("result_completion_id", "name", "key_prefix")
     RESULT_COMPLETION_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
     result_completion_id: int
     name: str
-    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    key_prefix: bytes
+    def __init__(self, result_completion_id: _Optional[int] = ..., name: _Optional[str] = ..., key_prefix: _Optional[bytes] = ...) -> None: ...
 
 class GetEagerStateCommandMessage(_message.Message):
     __slots__ = ("key", "name", "void", "value")

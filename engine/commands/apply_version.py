@@ -179,6 +179,8 @@ FAIR_RETRIES = 9
 """A retry joins the back of its queue, and resuming invocations take turns with that queue."""
 CHILD_BLOCKS = 9
 """A new invocation and its descendants place their children in blocks."""
+STATE_KEY_PREFIXES = 9
+"""A list of state keys contains only those with the prefix that the handler has asked for."""
 SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
 SERVICE_PAUSES = 9

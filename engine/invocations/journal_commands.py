@@ -29,6 +29,7 @@ from perdure.engine.commands.apply_version import (
     CALL_OWNERSHIP,
     LIFECYCLE,
     REUSABLE_WORKFLOWS,
+    STATE_KEY_PREFIXES,
     TIMED_KEYS,
 )
 from perdure.engine.commands.commands import (
@@ -225,9 +226,9 @@ def _get_lazy_state(invocation: CommandContext, command: Append) -> None:
 def _get_lazy_state_keys(invocation: CommandContext, command: Append) -> None:
     message = pb.GetLazyStateKeysCommandMessage.FromString(command.payload)
     completion_id = message.result_completion_id
-    keys = [
-        entry.key for entry in objects.state_entries(invocation.context.store, invocation.group)
-    ]
+    store = invocation.context.store
+    prefix = message.key_prefix if store.apply_version >= STATE_KEY_PREFIXES else b""
+    keys = objects.state_keys(store, invocation.group, prefix)
     payload = notifications.state_keys(completion_id, keys)
     invocation.journal.complete(T.GET_LAZY_STATE_KEYS_COMPLETION, completion_id, payload)
 

@@ -132,6 +132,11 @@ def state_suffix(key: bytes) -> bytes:
     return _hash_if_long(key, SUFFIX_BYTES_MAX)
 
 
+def state_suffix_start(prefix: bytes) -> bytes:
+    """Returns the part of a name's prefix that ``state_suffix`` never replaces with a hash."""
+    return prefix[: SUFFIX_BYTES_MAX - _HASH_BYTES]
+
+
 index_suffix: Callable[[int], bytes] = struct.Struct(">I").pack
 """Encodes a u32 index as a key suffix."""
 

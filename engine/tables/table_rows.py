@@ -342,6 +342,10 @@ class Groups(Generic[V]):
         """Returns all rows in the group, sorted by suffix."""
         return self._merge(group, self._scan_stored(group))
 
+    def scan_prefix(self, group: bytes, start: bytes) -> list[tuple[bytes, V]]:
+        """Returns the group's rows whose suffixes begin with ``start``, sorted by suffix."""
+        return self._merge(group, self._scan_stored(group, start), start)
+
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:
         """Returns a group's first rows, reading up to about ``bytes_max`` bytes from LMDB.
 
@@ -362,16 +366,18 @@ class Groups(Generic[V]):
 
         return self._merge(group, read()), is_complete
 
-    def _scan_stored(self, group: bytes) -> Iterator[tuple[bytes, bytes]]:
-        prefix = self._prefix + self._encode_key(group)
+    def _scan_stored(self, group: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        prefix = self._prefix + self._encode_key(group) + start
         return self._store.kv_store.scan(prefix, after_prefix(prefix))
 
-    def _merge(self, group: bytes, stored: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, V]]:
+    def _merge(
+        self, group: bytes, stored: Iterator[tuple[bytes, bytes]], start: bytes = b""
+    ) -> list[tuple[bytes, V]]:
         """Returns a group's rows in order, overlaying unflushed changes on the rows from LMDB."""
         overlay: dict[bytes, object] = {}
         for memtable in (self._store.active, self._store.frozen):
             if memtable is not None and (rows := memtable.groups[self._table].get(group)):
-                overlay = {**rows.rows, **overlay}
+                overlay = {**(_starting_with(start, rows.rows) if start else rows.rows), **overlay}
                 if rows.cleared:
                     return _without_tombstones(overlay)
         size = len(self._prefix) + len(self._encode_key(group))
@@ -414,6 +420,10 @@ class Groups(Generic[V]):
 
 def _by_suffix(item: tuple[bytes, object]) -> bytes:
     return item[0]
+
+
+def _starting_with(start: bytes, rows: dict[bytes, object]) -> dict[bytes, object]:
+    return {suffix: row for suffix, row in rows.items() if suffix.startswith(start)}
 
 
 def _without_tombstones(rows: dict[bytes, object]) -> list[tuple[bytes, Any]]:

@@ -89,7 +89,7 @@ class Entries(Generic[T]):
         self._attempt.check_open()
         completion = journal.next_completion()
         future = self._attempt.expect(completion, partial(_read_keys, self._prefix))
-        journal.add(commands.list_keys(completion))
+        journal.add(commands.list_keys(completion, self._prefix))
         found: list[str] = await future
         return found
 

@@ -26,7 +26,7 @@ _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager 
 _EARLIER_ERROR, _ABANDONED_SAGAS, _REFUNDED_SAGA = 1022, 1023, 1024  # SDK extensions
 # These belong to particular commands:
 _STATE_VALUE = 3
-_ENDING = _IS_COMPENSATION = 1000
+_ENDING = _IS_COMPENSATION = _KEY_PREFIX = 1000
 _UNDOES_FROM = 1003
 _DIGEST = 1004
 _WAKE_UP_TIME = 1
@@ -89,7 +89,9 @@ _KINDS: dict[int, _Kind] = {
     MessageType.SET_STATE_COMMAND: _about('write of state "{}"'),
     MessageType.CLEAR_STATE_COMMAND: _about('removal of state "{}"'),
     MessageType.CLEAR_ALL_STATE_COMMAND: _Kind((), lambda: "removal of all state"),
-    MessageType.GET_LAZY_STATE_KEYS_COMMAND: _Kind((), lambda: "list of state keys"),
+    MessageType.GET_LAZY_STATE_KEYS_COMMAND: _Kind(
+        (_KEY_PREFIX,), lambda prefix: "list of state keys" + (prefix and f' under "{prefix}"')
+    ),
     MessageType.GET_EAGER_STATE_KEYS_COMMAND: _Kind((), lambda: "list of state keys"),
     MessageType.GET_PROMISE_COMMAND: _about('wait for promise "{}"'),
     MessageType.PEEK_PROMISE_COMMAND: _about('peek at promise "{}"'),
@@ -164,8 +166,12 @@ def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
         return False
     kind = _KINDS[now.kind]
     ids = (dict(wire.fields(each.payload)).get(_RESULT_COMPLETION) for each in (recorded, now))
-    if _identity(recorded, kind) != _identity(now, kind) or next(ids) != next(ids):
+    if next(ids) != next(ids):
         return False
+    old, new = _identity(recorded, kind), _identity(now, kind)
+    if old != new:
+        # A recorded list of keys also contains those of any longer prefix.
+        return now.kind == MessageType.GET_LAZY_STATE_KEYS_COMMAND and new[0].startswith(old[0])
     return not is_strict or is_same(_value(recorded), _value(now))
 
 
@@ -419,8 +425,9 @@ def lazy_get(completion: int, key: str) -> Command:
     return Command(MessageType.GET_LAZY_STATE_COMMAND, payload)
 
 
-def list_keys(completion: int) -> Command:
-    payload = wire.number(_RESULT_COMPLETION, completion)
+def list_keys(completion: int, prefix: str) -> Command:
+    """Builds a request for state keys. Servers that don't support ``prefix`` return all keys."""
+    payload = wire.number(_RESULT_COMPLETION, completion) + wire.text(_KEY_PREFIX, prefix)
     return Command(MessageType.GET_LAZY_STATE_KEYS_COMMAND, payload)
 
 

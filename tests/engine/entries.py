@@ -52,8 +52,10 @@ def get_state(completion_id: int, key: bytes) -> Append:
     return Append(T.GET_LAZY_STATE_COMMAND, message.SerializeToString())
 
 
-def get_state_keys(completion_id: int) -> Append:
-    message = pb.GetLazyStateKeysCommandMessage(result_completion_id=completion_id)
+def get_state_keys(completion_id: int, prefix: bytes = b"") -> Append:
+    message = pb.GetLazyStateKeysCommandMessage(
+        result_completion_id=completion_id, key_prefix=prefix
+    )
     return Append(T.GET_LAZY_STATE_KEYS_COMMAND, message.SerializeToString())
 
 

@@ -1,7 +1,7 @@
 """Effects of each command, its journal entry, and the completions that follow directly."""
 
 import pytest
-from tests.engine.engine_harness import PIN, EngineHarness, any_of, result_text
+from tests.engine.engine_harness import PIN, EngineHarness, any_of, harness_at, result_text
 from tests.engine.entries import (
     DAY_MS,
     OTHER,
@@ -27,6 +27,7 @@ from perdure.core.ids import format_invocation_id
 from perdure.core.invariant import InvariantViolation
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NoOutput, Recorded, Stale
+from perdure.engine.commands.apply_version import STATE_KEY_PREFIXES
 from perdure.engine.commands.commands import Effects, Kill
 from perdure.engine.commands.effects import Append, AttemptFailed, End, PauseAttempt, Suspend
 from perdure.engine.invocations.accept import start_scheduled
@@ -174,6 +175,26 @@ def test_state_keys_are_sorted() -> None:
     assert harness.notification(
         counter, -1 + harness.started(counter).progress.journal_length
     ).HasField("state_keys")
+    harness.check()
+
+
+@pytest.mark.parametrize("version", [STATE_KEY_PREFIXES - 1, STATE_KEY_PREFIXES])
+@pytest.mark.parametrize("length", [0, 1, 215, 216, 217, 246, 247, 600])  # long keys are hashed
+def test_state_keys_are_listed_by_prefix(version: int, length: int) -> None:
+    harness = harness_at(version)
+    counter = harness.invoke(exclusive("k"))
+    stem = b"k" * length
+    flushed = [b"a", stem + b"/", stem + b"/b", stem + b"/" + b"c" * 300, stem + b"0"]
+    unflushed = [b"z", stem + b"/a", stem + b"."]
+    harness.effects(counter, *(set_state(key, b"v") for key in (*flushed, stem + b"/gone")))
+    harness.partitions[0].flush()
+    harness.effects(counter, *(set_state(key, b"v") for key in unflushed))
+    harness.effects(counter, clear_state(stem + b"/gone"), get_state_keys(1, stem + b"/"))
+    prefix = stem + b"/" if version >= STATE_KEY_PREFIXES else b""
+    expected = sorted(key.decode() for key in flushed + unflushed if key.startswith(prefix))
+    assert harness.last(counter) == f"keys {expected}"
+    harness.effects(counter, clear_all_state(), get_state_keys(2, stem + b"/"))
+    assert harness.last(counter) == "keys []"
     harness.check()
 
 

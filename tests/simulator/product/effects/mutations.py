@@ -14,6 +14,7 @@ from tests.simulator.product.scenario import Action
 from perdure import Retry
 from perdure.admin.api.operations import actions, bulk_retry, retries
 from perdure.core import hashing
+from perdure.engine import objects
 from perdure.engine.invocations import (
     attempts,
     cancellation,
@@ -253,6 +254,12 @@ _HANDLERS = [
             then=(s.Approve(1, after=1), s.Rerun(1, from_step=0)),
             target="workflow",
         ),
+    ),
+    Mutation(
+        "state-keeps-every-change",
+        "a list of keys scans the rows with its prefix",
+        patch.object(objects, "state_suffix_start", bytes.upper),
+        _one(t.Change(2, "mapped"), target="object"),
     ),
     Mutation(
         "state-keeps-every-change",
