@@ -156,6 +156,9 @@ class States:
         self.is_writable = is_writable
         self._values: dict[str, Any] = {}
         self._encoded: dict[str, bytes] = {}  # snapshots of mutable values, to detect changes
+        # These two make most serializations for ``_encoded`` unnecessary.
+        self._images: dict[str, bytes | None] = {}
+        self._unchanged_in: dict[str, object] = {}  # see ``DurableLoop.identify_lull``
         self._fields: dict[str, StateField[Any]] = {}
         self._resets: dict[str, int] = {}  # each reset of a field gets new default values
         self._loaded: dict[str, bytes | None] = {}
@@ -284,6 +287,7 @@ class States:
         if not field.codec.is_frozen and self._looks_for_changes:
             self._encoded[field.name] = field.codec.write(value) if content is None else content
             self._fields[field.name] = field
+            self._images[field.name] = field.codec.take_image(value)
 
     def _find_changes(self) -> None:
         """Stores values that were mutated in place, such as a list that was appended to.
@@ -291,15 +295,21 @@ class States:
         A shared handler can't write state, so its changes only cause a warning to be logged.
         """
         for name, known in self._encoded.items():
+            lull = self.attempt.loop.identify_lull()
+            if self._unchanged_in.get(name) is lull:
+                continue
             field, value = self._fields[name], self._values[name]
-            if _has_content(field.codec, value, known):
-                continue
-            if self.attempt.is_failing:
-                return  # a retry that gets past the error wouldn't record the change at this point
-            content, _ = encode_state(field.codec, f"{field.owner}.{field.name}", value)
+            content, image = known, field.codec.take_image(value)
+            has_same_image = image is not None and image == self._images[name]
+            if not (has_same_image or _has_content(field.codec, value, known)):
+                if self.attempt.is_failing:
+                    return  # a retry that gets past the error wouldn't record the change here
+                content, _ = encode_state(field.codec, f"{field.owner}.{field.name}", value)
+            self._encoded[name], self._images[name] = content, image
             if content == known:
+                # A changed value is checked again, because it may serialize differently each time.
+                self._unchanged_in[name] = lull
                 continue
-            self._encoded[name] = content
             if self.is_writable:
                 self._send(field, content)
             elif not self.attempt.journal.is_replaying:

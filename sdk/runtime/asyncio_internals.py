@@ -29,6 +29,7 @@ _GROUP_PACKAGES = ("anyio", "asyncio")
 _GROUP_EXITS = ("__aexit__", "_aexit")
 _GROUP_CALLBACKS = ("_on_task_done", "task_done")
 _SHIELD_CALLBACKS = ("_log_on_exception", "_outer_done_callback")
+_RELAYS = ("gather.", "_wait.", "shield.")
 # anyio repeats a cancellation in a busy loop until the task gives in, so it can't be deferred.
 _TIMEOUTS = ("_on_timeout", "_deliver_cancellation")
 
@@ -356,6 +357,12 @@ def run_handle(handle: asyncio.Handle) -> None:
 def scheduled_task_of(handle: Any) -> asyncio.Task[Any] | None:
     """Returns the task that a handle is going to run, if any."""
     return task_of(handle._callback)
+
+
+def is_relay(handle: Any) -> bool:
+    """Returns whether a handle only passes a result on to a ``gather``, ``wait`` or ``shield``."""
+    code = getattr(handle._callback, "__code__", None)
+    return code is not None and code.co_filename == _TASKS and code.co_qualname.startswith(_RELAYS)
 
 
 def sleeper_of(timer: Any) -> object:

@@ -40,6 +40,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     has_callbacks,
     has_unseen_error,
     is_group_exit,
+    is_relay,
     run_handle,
     scheduled_task_of,
     shielded_by,
@@ -262,6 +263,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     has_handler_ended = False  # stays false after a suspension, and in a replay that only checks
     turn_observer: TurnObserver | None = None  # see ``lost_changes``
     waits = 0  # how often all tasks have been waiting, even in a replay
+    _lull: object = None  # see ``identify_lull``
     _has_explicit_cancel = False  # see ``record_explicit_cancel``
 
     def __init__(self, attempt: "HandlerAttempt") -> None:
@@ -296,6 +298,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
     @property
     def is_idle(self) -> bool:
         return not self._ready
+
+    def identify_lull(self) -> object:
+        """Returns the same object until the loop next runs something that may be user code."""
+        self._lull = self._lull or object()
+        return self._lull
 
     # --- Driving ----------------------------------------------------------------------------------
 
@@ -363,6 +370,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 if self._fails_attempt(error):
                     raise error
                 main = None
+            if self._lull is not None and not is_relay(ready[0]):
+                self._lull = None
             try:
                 run_handle(ready.popleft())
             except SystemExit:

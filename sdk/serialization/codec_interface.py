@@ -29,6 +29,8 @@ class Codec(NamedTuple):
     has_secret: bool = False
     # True if a field has a default factory, so that a payload may decode differently each time.
     has_factories: bool = False
+    # Detects changes faster than ``write``, unless it returns None. See ``memory_images``.
+    take_image: Callable[[Any], bytes | None] = lambda _: None
 
     def encode(self, value: Any) -> bytes:
         """Serializes a value, and checks that the payload decodes to an equivalent value."""

@@ -96,6 +96,8 @@ def _find_missing(value: Any, document: Any, path: Path) -> Iterator[MissingFiel
         return
     for field in (fields := fields_of(kind)):
         part = getattr(value, field.name, None)
+        if type(part) in _SCALARS and not field.factory:
+            continue
         for place in field.paths:
             if (given := _look_up(document, place)) is not _ABSENT:
                 yield from _find_missing(part, given, path + place)

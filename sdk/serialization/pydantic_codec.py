@@ -13,6 +13,7 @@ from perdure.sdk.serialization.codec_interface import JSON, Codec
 from perdure.sdk.serialization.constant_defaults import with_constant_defaults
 from perdure.sdk.serialization.json_text import dump_json, mark_items
 from perdure.sdk.serialization.markers import with_text_or_base64
+from perdure.sdk.serialization.memory_images import has_custom_output, take_image
 from perdure.sdk.serialization.round_trip import check_names, make_record
 from perdure.sdk.serialization.schemas import (
     RELEASE,
@@ -97,6 +98,8 @@ def _codec_of(adapter: Any) -> Codec:
     )
     schema = cache(partial(_find_schema, adapter))
     codec = Codec(record, decode, JSON, schema, write, has_secret=has_secret)
+    if not has_custom_output(adapter.core_schema):
+        codec = codec._replace(take_image=take_image)
     if has_part(adapter.core_schema, _has_default):
         codec = mark_unset(codec, partial(to_json, exclude_unset=True))
         if not has_secret:

@@ -324,6 +324,21 @@ async def test_handles_reveal_what_they_resume(loop, future):
 
 
 @on_plain_loop
+async def test_relays_are_told_from_the_programs_callbacks(loop, future):
+    def gather():
+        return lambda _: None
+
+    asyncio.gather(future)
+    asyncio.shield(future)
+    await start(asyncio.wait([future]))
+    await start(future)
+    future.add_done_callback(gather())
+    handles = [asyncio.Handle(each, (), loop) for each in internals.callbacks_of(future)]
+    assert [*map(internals.is_relay, handles)] == [True, True, True, False, False]
+    future.set_result(None)
+
+
+@on_plain_loop
 async def test_light_handle_runs_in_its_context_unless_cancelled(loop, future):
     def note(argument):
         calls.append((argument, variable.get(), sys._getframe(1).f_code))
