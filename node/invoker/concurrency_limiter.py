@@ -26,6 +26,7 @@ from perdure.core.limits import (
     ATTEMPTS_BUSY_SILENCE_MS_MIN,
     UNSENT_BYTES_MAX,
 )
+from perdure.node.invoker.batches import visit_in_batches
 from perdure.node.invoker.fair_queue import FairQueue
 from perdure.node.registry.catalogue import Route
 from perdure.web.request_stream import Origin
@@ -99,10 +100,10 @@ class WaitingStarts:
     def release(self, event: str = "") -> None:
         """Starts the attempts that are waiting for ``event``.
 
-        They start in arrival order during the next iteration of the event loop.
+        They start in arrival order, beginning in the next iteration of the event loop.
         """
-        for queued in self._by_event.pop(event, ()):
-            asyncio.get_running_loop().call_soon(queued.start)
+        if waiting := self._by_event.pop(event, None):
+            visit_in_batches(QueuedStart.start, [*waiting])
 
     def _remove(self, event: str, queued: QueuedStart) -> None:
         if (waiting := self._by_event.get(event)) is not None:
@@ -173,8 +174,8 @@ class ConcurrencyLimiter:
             self._without_worker.release()
             self._start_waiting()
         else:  # Wake queued attempts so that they wait for a worker instead, which needs no timer.
-            while self._waiting:
-                self._loop.call_soon(self._waiting.pop().start)
+            waiting = [self._waiting.pop() for _ in range(len(self._waiting))]
+            visit_in_batches(QueuedStart.start, waiting)
 
     def mark_busy(self, attempt: LimitedAttempt) -> None:
         """Counts a new or newly active attempt against the limit."""

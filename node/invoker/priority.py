@@ -5,7 +5,7 @@ from perdure.engine.pools.scopes import ScopeError
 from perdure.engine.tables.invocations import PRIORITY_DEFAULT, Spec
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.worker_slots import Rank
+from perdure.node.invoker.slot_queues import Rank
 from perdure.node.registry.pool_members import priority_of
 from perdure.proto import service_pb2 as pb
 

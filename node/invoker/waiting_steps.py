@@ -130,8 +130,8 @@ class WaitingSteps:
             return
         rank = rank_of(session.ports.store, session.id, row.spec, self.ready_at_ms)
         limiter, host = session.ports.limiters.of(self._route), row.progress.host
-        self._entry = slots.enqueue(session.handler, rank, self._on_turn, limiter, host)
-        slots.hold(self._entry, HeldStep(rank, self._worker, host, self._displace))
+        step = HeldStep(rank, self._worker, host, self._displace)
+        self._entry = slots.hold(session.handler, step, self._on_turn, limiter)
 
     def _leave_queue(self) -> None:
         self._blocked_at = None

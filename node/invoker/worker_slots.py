@@ -5,6 +5,9 @@ one credit per slot. An attempt takes a credit and returns it on finishing, so s
 the same offer indefinitely. When the credits run out, invocations queue on the node. Only then does
 the node request a new offer.
 
+Dispatch examines only what has changed: a worker with new credit is matched against the queues, and
+a queue with a new entry against the workers. Only a periodic *sweep* matches all against all.
+
 An attempt leaves the queue only when the concurrency limiter also allows it to start. Otherwise a
 burst would keep the limiter full, and block other handlers until the burst was over.
 
@@ -15,17 +18,22 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from itertools import count
 from typing import Any, NamedTuple
 
-from perdure.core.limits import FREE_SLOTS_MAX, SLOTS_POLL_MS, WORKER_POLL_MS
+from perdure.core.limits import SLOTS_POLL_MS, WORKER_POLL_MS
 from perdure.core.task_set import TaskSet
 from perdure.core.timer import Timer
+from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX, visit_in_batches
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
+from perdure.node.invoker.slot_queues import Rank, SlotQueue, SlotQueues
+from perdure.node.invoker.worker_credit import WorkerCredit, best_of
 
 # Maximum number of invocations that may wait inside one worker. Any more are recalled, because each
 # occupies a stream and possibly a thread for synchronous handlers.
 HELD_STEPS_PER_WORKER_MAX = 64
+# The interval between sweeps of a busy deployment. A sweep may send every worker a request, so the
+# interval grows with their number.
+SWEEP_MS_PER_WORKER = 5
 
 RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
 """Asks a worker how many free slots it has for each handler.
@@ -34,11 +42,8 @@ The arguments are the worker's ID and the handlers that have invocations waiting
 the worker doesn't respond. Handlers missing from the response have no limit.
 """
 
-Rank = tuple[int, int]
-"""An invocation's priority and the time when it became ready. The lowest rank starts first."""
-
-_Line = tuple[str, str]
-"""A queue's key: the handler and its required host, which is empty if any host will do."""
+_Usable = dict[str, set[str]]
+"""The IDs of the workers that accept new work, for each host that has a queue."""
 
 
 class HeldStep(NamedTuple):
@@ -54,84 +59,6 @@ class HeldStep(NamedTuple):
     displace: Callable[[], None]
 
 
-class WorkerCredit:
-    """This node's estimate of a worker's free slots.
-
-    The worker reports its free slots per handler, and this report is called an *offer*. The
-    estimate starts from the latest offer. Each attempt started since then counts against the offer
-    while running.
-    """
-
-    def __init__(self, id: str, is_distant: bool) -> None:
-        self.id = id
-        self.is_distant = is_distant  # in a different zone from this node
-        self.free: dict[str, int] | None = None  # None until the worker has answered
-        self.smallest_offer = 0  # Below this many attempts, every handler has a free slot.
-        self.attempts: dict[object, str] = {}  # maps each attempt to its handler
-        self._counts: dict[str, int] = {}  # attempts per handler
-        self.requested_handlers: frozenset[str] | None = None  # while a request is open
-
-    def add(self, attempt: object, handler: str) -> None:
-        self.attempts[attempt] = handler
-        self._counts[handler] = self._counts.get(handler, 0) + 1
-
-    def discard(self, attempt: object) -> None:
-        if (handler := self.attempts.pop(attempt, None)) is not None:
-            self._counts[handler] -= 1
-            if not self._counts[handler]:
-                del self._counts[handler]
-
-    def available(self, handler: str) -> int:
-        """Estimates how many more attempts of ``handler`` the worker can accept.
-
-        A handler's *offer* is its last reported number of free slots. The estimate is the lower of
-        two bounds:
-
-        - This handler's offer, minus the attempts that may share its limit in the worker. Only
-          handlers with an equal or smaller offer can share that limit. Counting the others would
-          let their backlogs starve this handler.
-        - The largest offer, minus all running attempts. Offers of other handlers count only if
-          those handlers have running attempts.
-        """
-        if self.free is None:
-            return 0
-        free = self.free.get(handler)
-        if free is None:
-            return FREE_SLOTS_MAX
-        own = largest = free = abs(free)
-        for other, attempts in self._counts.items():
-            offer = abs(self.free.get(other, FREE_SLOTS_MAX))
-            if offer <= free:
-                own -= attempts
-            elif offer > largest:
-                largest = offer
-        return min(own, largest - len(self.attempts))
-
-    def has_slot(self, handler: str) -> bool:
-        """Returns whether the worker could run a step of ``handler`` immediately."""
-        if self.free is None:
-            return False
-        free = self.free.get(handler)
-        if free is None or free > len(self.attempts):  # fast path
-            return True
-        return free > 0 and self.available(handler) > 0
-
-
-def best_of(workers: list[WorkerCredit], handler: str) -> str | None:
-    """Returns the ID of the best worker to run ``handler``, or None if all are full.
-
-    Prefers workers that can run a step immediately, then those in this node's zone, and then the
-    one with the most free slots.
-    """
-    free = [each for each in workers if each.available(handler) > 0]
-    best = max(
-        free,
-        key=lambda each: (each.has_slot(handler), not each.is_distant, each.available(handler)),
-        default=None,
-    )
-    return best.id if best is not None else None
-
-
 class DeploymentSlots:
     """Assigns a deployment's worker slots, and queues invocations while none is free.
 
@@ -144,12 +71,17 @@ class DeploymentSlots:
         self._maybe_full = set[WorkerCredit]()  # len(attempts) >= smallest_offer
         self._request_slots = request_slots
         self._usable = usable
-        self._waiting: dict[_Line, list[tuple[Rank, int, QueuedStart]]] = {}  # heaps
+        self._queues = SlotQueues()
+        self._waiting = self._queues.by_host
+        self._changed_workers = set[WorkerCredit]()
+        self._changed_queues = set[SlotQueue]()
+        # The queues that each worker could serve when it was examined. Dispatch empties this.
+        self._matches: dict[WorkerCredit, set[SlotQueue]] = {}
         self._held: dict[QueuedStart, HeldStep] = {}
         self._review_timer = Timer()
-        self._numbers = count()
         self._tasks = TaskSet()
-        self._timer = Timer()
+        self._busy_sweep = Timer()
+        self._idle_sweep = Timer()
         self._is_wake_due = False
         self._limiter: ConcurrencyLimiter | None = None
         # A single entry in the limiter's queue, used by whichever attempt is next.
@@ -162,7 +94,10 @@ class DeploymentSlots:
             self._refresh(worker, frozenset())
 
     def remove(self, id: str) -> None:
-        self._maybe_full.discard(self.workers.pop(id))
+        worker = self.workers.pop(id)
+        self._maybe_full.discard(worker)
+        self._changed_workers.discard(worker)
+        self._matches.pop(worker, None)
 
     def choose(self, handler: str, has_grant: bool) -> str | None:
         """Chooses the worker that should run a new attempt of ``handler``.
@@ -171,7 +106,7 @@ class DeploymentSlots:
         slot. Set ``has_grant`` if the attempt has already waited its turn. It may then go ahead of
         queued attempts.
         """
-        if self._waiting and (handler, "") in self._waiting and not has_grant:
+        if self._waiting and handler in self._waiting.get("", ()) and not has_grant:
             return None
         for worker in self._maybe_full:
             if not worker.has_slot(handler):
@@ -188,7 +123,7 @@ class DeploymentSlots:
 
         An empty ``host`` matches all hosts. See ``choose`` for ``has_grant``.
         """
-        if (handler, host) in self._waiting and not has_grant:
+        if handler in self._waiting.get(host, ()) and not has_grant:
             return None
         return best_of(self._usable_workers(host), handler)
 
@@ -202,15 +137,20 @@ class DeploymentSlots:
     def is_usable(self, worker: str, host: str) -> bool:
         return worker in self._usable(host)
 
-    def hold(self, queued: QueuedStart, step: HeldStep) -> None:
-        """Starts tracking a step that is queued both on a worker and on this node.
+    def hold(
+        self, handler: str, step: HeldStep, start: Callable[[], None], limiter: ConcurrencyLimiter
+    ) -> QueuedStart:
+        """Like ``enqueue``, for a step that is already queued on a worker.
 
-        ``queued`` is the step's entry in this node's queue. The worker may still give the step a
-        slot. Until then, a timer periodically checks whether to recall the step from that worker.
+        The worker may still give the step a slot. Until then, a timer periodically checks whether
+        to recall the step from that worker.
         """
+        queued = QueuedStart(start)
+        self._on_put(self._queues.put(handler, step.host, step.rank, queued, is_held=True), limiter)
         self._held[queued] = step
         if not self._review_timer.is_pending:
             self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
+        return queued
 
     def on_refused(self, worker: str, handler: str) -> None:
         """Records that a worker has no free slot for ``handler``.
@@ -218,7 +158,7 @@ class DeploymentSlots:
         Call this when the worker refuses a reservation.
         """
         if (credit := self.workers.get(worker)) is not None and credit.free is not None:
-            credit.free[handler] = credit.smallest_offer = 0
+            credit.set_offers(credit.free | {handler: 0})
             self._maybe_full.add(credit)
 
     def enqueue(
@@ -234,11 +174,8 @@ class DeploymentSlots:
         ``start`` is called once there is a slot and ``limiter`` allows another attempt. Returns the
         queue entry, which can be cancelled.
         """
-        self._limiter = limiter
         queued = QueuedStart(start)
-        heap = self._waiting.setdefault((handler, host), [])
-        heapq.heappush(heap, (rank, next(self._numbers), queued))
-        self._wake_soon()
+        self._on_put(self._queues.put(handler, host, rank, queued, is_held=False), limiter)
         return queued
 
     def on_start(self, worker: str, attempt: object, handler: str) -> None:
@@ -248,22 +185,24 @@ class DeploymentSlots:
                 self._maybe_full.add(credit)
 
     def on_end(self, worker: str, attempt: object) -> None:
-        if (credit := self.workers.get(worker)) is not None:
+        if (credit := self.workers.get(worker)) is not None and attempt in credit.attempts:
             credit.discard(attempt)
             if self._maybe_full and len(credit.attempts) < credit.smallest_offer:
                 self._maybe_full.discard(credit)
             if self._waiting:
+                self._changed_workers.add(credit)
                 self._wake_soon()
 
     def release_all(self) -> None:
         """Empties all queues, so that their invocations are routed again in priority order."""
-        for _, queued in self._remove([*self._waiting]):
-            queued.start()
+        entries = self._queues.remove([*self._waiting])
+        visit_in_batches(QueuedStart.start, [queued for _, queued in entries])
 
     def close(self) -> None:
         self._waiting.clear()
         self._held.clear()
-        self._timer.cancel()
+        self._busy_sweep.cancel()
+        self._idle_sweep.cancel()
         self._review_timer.cancel()
         self._tasks.cancel()
 
@@ -276,59 +215,50 @@ class DeploymentSlots:
         - An invocation with a higher priority is waiting for the worker.
         - Too many steps are waiting on the worker.
         """
-        self._drop_cancelled()
+        self._queues.drop_cancelled()
+        self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
         if not self._held:
             return
         self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
-        steps = sorted(self._held.values(), key=lambda step: step.rank)
-        hosts = {step.host for step in steps} | {host for _, host in self._waiting}
+        hosts = {step.host for step in self._held.values()} | self._waiting.keys()
         usable = {host: set(self._usable(host)) for host in hosts}
         top_urgency: dict[str, int] = {}  # of the invocations that could run on each worker
-        for (_, host), heap in self._waiting.items():
-            urgency = heap[0][0][0]
+        for host, queues in self._waiting.items():
+            urgency = min(queue.priority for queue in queues.values())
             for worker in usable[host]:
                 top_urgency[worker] = min(urgency, top_urgency.get(worker, urgency))
-        counts = Counter[str]()
-        for step in steps:
+        counts, displaced = Counter[str](), []
+        for queued, step in sorted(self._held.items(), key=lambda each: each[1].rank):
             counts[step.worker] += 1
             if (
                 step.worker not in usable[step.host]
                 or step.rank[0] > top_urgency.get(step.worker, step.rank[0])
                 or counts[step.worker] > HELD_STEPS_PER_WORKER_MAX
             ):
-                step.displace()
+                displaced.append(queued)
+        visit_in_batches(self._displace, displaced)
 
-    def _drop_cancelled(self) -> None:
-        """Removes cancelled entries from the queues.
+    def _displace(self, queued: QueuedStart) -> None:
+        if queued in self._held and not queued.is_cancelled:
+            self._held[queued].displace()
 
-        A step's entry is cancelled when the step gets a slot on its current worker. Most steps do,
-        so these entries would otherwise accumulate.
-        """
-        self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
-        for line, heap in [*self._waiting.items()]:
-            heap[:] = [entry for entry in heap if not entry[2].is_cancelled]
-            heapq.heapify(heap)
-            if not heap:
-                del self._waiting[line]
+    def _reroute(self, entry: tuple[str, QueuedStart]) -> None:
+        """Reroutes an attempt whose queue had no usable worker.
 
-    def _remove(self, lines: list[_Line]) -> list[tuple[str, QueuedStart]]:
-        """Empties the given queues, and returns their (handler, entry) pairs in rank order."""
-        entries = sorted((*entry, line[0]) for line in lines for entry in self._waiting.pop(line))
-        return [(handler, queued) for _, _, queued, handler in entries]
-
-    def _release(self, lines: list[_Line]) -> None:
-        """Reroutes the attempts in the given queues, which have no usable worker.
-
-        The attempts still pass through the concurrency limiter. A worker may be unusable merely
+        The attempt still passes through the concurrency limiter. A worker may be unusable merely
         because its connections are saturated. Starting every attempt at once would flood such a
         worker.
         """
-        for handler, queued in self._remove(lines):
-            limiter = self._limiter
-            if limiter is None or not limiter.has_worker or limiter.can_start():
-                queued.start()
-            else:
-                limiter.enqueue(handler, queued.start)
+        (handler, queued), limiter = entry, self._limiter
+        if limiter is None or not limiter.has_worker or limiter.can_start():
+            queued.start()
+        else:
+            limiter.enqueue(handler, queued.start)
+
+    def _on_put(self, queue: SlotQueue, limiter: ConcurrencyLimiter) -> None:
+        self._limiter = limiter
+        self._changed_queues.add(queue)
+        self._wake_soon()
 
     def _usable_workers(self, host: str = "") -> list[WorkerCredit]:
         return [self.workers[id] for id in self._usable(host) if id in self.workers]
@@ -340,7 +270,7 @@ class DeploymentSlots:
 
     def _on_grant(self) -> None:
         self._limiter_wait = None
-        self._wake(is_admitted=True)
+        self._dispatch(is_admitted=True)
 
     def _is_admitted(self) -> bool:
         """Returns whether the concurrency limiter allows an attempt to start now.
@@ -353,67 +283,109 @@ class DeploymentSlots:
         self._limiter_wait = self._limiter_wait or self._limiter.enqueue("", self._on_grant)
         return False
 
-    def _wake(self, is_admitted: bool = False) -> None:
+    def _wake(self) -> None:
         self._is_wake_due = False
+        self._dispatch()
+
+    def _sweep(self) -> None:
+        self._changed_workers.update(self.workers.values())
+        self._dispatch(is_sweep=True)
+
+    def _dispatch(self, is_admitted: bool = False, is_sweep: bool = False) -> None:
+        """Starts the attempts that have a slot, and requests offers for the others."""
+        usable = {host: self.workers.keys() & self._usable(host) for host in self._waiting}
+        if unserved := [host for host in usable if not usable[host]]:
+            visit_in_batches(self._reroute, self._queues.remove(unserved))
+        examined = self._match_changes(usable)
+        if is_finished := not self._waiting or self._start_matches(usable, is_admitted):
+            examined, self._matches = [*self._matches], {}
         if not self._waiting:
             return
-        usable = {host: self._usable_workers(host) for host in {host for _, host in self._waiting}}
-        self._release([line for line in self._waiting if not usable[line[1]]])
+        for worker in examined:
+            # Replacing open requests for each new queue would cost one per handler and worker.
+            if worker.requested_handlers is None or (is_sweep and worker.free is not None):
+                self._request_more(worker, usable, renews_unused=is_sweep and is_finished)
+        if not is_sweep and not self._busy_sweep.is_pending:
+            self._busy_sweep.start(SWEEP_MS_PER_WORKER * len(self.workers) / 1000, self._sweep)
+        if not self._idle_sweep.is_pending:  # workers may leave or freeze without answering
+            self._idle_sweep.start(SLOTS_POLL_MS / 1000, self._sweep)
 
-        def free(line: _Line) -> int:
-            handler, host = line
-            return sum(max(worker.available(handler), 0) for worker in usable.get(host, ()))
+    def _match_changes(self, usable: _Usable) -> list[WorkerCredit]:
+        """Updates ``_matches``. Returns the workers that were examined."""
+        examined = []
+        for worker in self.workers.values():
+            if worker in self._changed_workers:
+                self._matches[worker] = worker.select(self._queues_for(worker, usable))
+                examined.append(worker)
+            elif self._changed_queues:
+                queues = [
+                    each for each in self._changed_queues if worker.id in usable.get(each.host, ())
+                ]
+                if queues:
+                    self._matches.setdefault(worker, set()).update(worker.select(queues))
+                    examined.append(worker)
+        self._changed_workers.clear()
+        self._changed_queues.clear()
+        return examined
 
+    def _queues_for(self, worker: WorkerCredit, usable: _Usable) -> list[SlotQueue]:
+        queues: list[SlotQueue] = []
+        for host, by_handler in self._waiting.items():
+            if worker.id in usable.get(host, ()):
+                queues += by_handler.values()
+        return queues
+
+    def _start_matches(self, usable: _Usable, is_admitted: bool) -> bool:
+        """Serves the matched queues in turn. Returns False if it will have to continue later."""
+        matched = set[SlotQueue]().union(*self._matches.values())
+        turns = [(queue.priority, queue.turn, queue) for queue in matched]
+        heapq.heapify(turns)
         # Bounded in advance, because a start may wait for something else before it takes its slot.
-        capacity = {line: free(line) for line in self._waiting}
-        while ready := [line for line in self._waiting if capacity.get(line) and free(line)]:
-            if not is_admitted and not self._is_admitted():
-                break
-            is_admitted = False
-            # The highest priority goes first. Queues of equal priority are served round-robin.
-            line = min(ready, key=lambda each: self._waiting[each][0][0][0])
-            heap = self._waiting.pop(line)
-            has_slot = not self._held or any(each.has_slot(line[0]) for each in usable[line[1]])
-            queued = heapq.heappop(heap)[2] if has_slot else self._pop_unheld(heap)
-            if heap:
-                self._waiting[line] = heap
-            if queued is None:
-                capacity[line] = 0
+        capacity: dict[SlotQueue, int] = {}
+        started = 0
+        while turns and any(self._matches.values()):
+            _, _, queue = heapq.heappop(turns)
+            if queue.is_empty or not (workers := self._confirm_matches(queue, usable)):
                 continue
-            capacity[line] -= not queued.is_cancelled
+            if started == STARTS_PER_ITERATION_MAX:
+                self._wake_soon()
+                return False
+            if not is_admitted and not self._is_admitted():
+                return False
+            is_admitted = False
+            if queue not in capacity:
+                capacity[queue] = sum(each.available(queue.handler) for each in workers)
+            queued = self._queues.pop(queue, any(each.has_slot(queue.handler) for each in workers))
+            capacity[queue] -= not queued.is_cancelled
+            started += 1
             queued.start()
-        if self._waiting:
-            self._request_more([line for line in self._waiting if line not in ready], usable)
+            if capacity[queue]:
+                heapq.heappush(turns, (queue.priority, queue.turn, queue))
+        return True
 
-    def _pop_unheld(self, heap: list[tuple[Rank, int, QueuedStart]]) -> QueuedStart | None:
-        """Removes the first entry of the highest priority that isn't already waiting in a worker.
+    def _confirm_matches(self, queue: SlotQueue, usable: _Usable) -> list[WorkerCredit]:
+        """Returns the workers that can still serve a queue."""
+        workers = []
+        for worker, queues in self._matches.items():
+            if queue in queues and worker.id in usable[queue.host]:
+                if worker.can_serve(queue):
+                    workers.append(worker)
+                else:  # Handlers share slots, so its other matches are probably outdated too.
+                    self._matches[worker] = worker.select(queues)
+        return workers
 
-        A full worker offers only a place in its own queue, which is of no use to a held step.
+    def _request_more(self, worker: WorkerCredit, usable: _Usable, renews_unused: bool) -> None:
+        """Requests an offer for the waiting handlers that have no credit on a worker.
+
+        Listing the others would end the long poll immediately, and turn it into a busy loop. With
+        ``renews_unused``, they are listed if the worker would otherwise have no open request.
         """
-        priority, held, queued = heap[0][0][0], [], None
-        while queued is None and heap and heap[0][0][0] == priority:
-            entry = heapq.heappop(heap)
-            if entry[2] in self._held and not entry[2].is_cancelled:
-                held.append(entry)
-            else:
-                queued = entry[2]
-        for entry in held:
-            heapq.heappush(heap, entry)
-        return queued
-
-    def _request_more(self, lines: list[_Line], usable: dict[str, list[WorkerCredit]]) -> None:
-        handlers: dict[WorkerCredit, set[str]] = {}
-        for handler, host in lines:
-            for worker in usable.get(host, ()):
-                handlers.setdefault(worker, set()).add(handler)
-        for worker, demand in handlers.items():
-            is_requested = worker.requested_handlers is not None
-            if not is_requested or (
-                worker.free is not None and demand - (worker.requested_handlers or demand)
-            ):
-                self._refresh(worker, frozenset(demand))
-        if not self._timer.is_pending:  # workers may leave or freeze without answering
-            self._timer.start(SLOTS_POLL_MS / 1000, self._wake)
+        waiting = [queue.handler for queue in self._queues_for(worker, usable)]
+        handlers = worker.without_credit(waiting)
+        if renews_unused and not handlers and worker.requested_handlers is None:
+            handlers = frozenset(waiting)
+        if not handlers.issubset(worker.requested_handlers or ()):
+            self._refresh(worker, handlers)
 
     def _refresh(self, worker: WorkerCredit, handlers: frozenset[str]) -> None:
         worker.requested_handlers = handlers
@@ -430,11 +402,12 @@ class DeploymentSlots:
             return  # a later request has replaced this one
         worker.requested_handlers = None
         if free is not None:
-            worker.free, worker.smallest_offer = free, min(free.values(), default=FREE_SLOTS_MAX)
+            worker.set_offers(free)
             for attempt in accounted:
                 worker.discard(attempt)
             if len(worker.attempts) < worker.smallest_offer:
                 self._maybe_full.discard(worker)
             elif self.workers.get(worker.id) is worker:
                 self._maybe_full.add(worker)
-        self._wake()
+        self._changed_workers.add(worker)
+        self._wake_soon()

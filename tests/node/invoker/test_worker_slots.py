@@ -8,7 +8,8 @@ from tests.support.polling import until
 from tests.web.loopback import run
 
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
-from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep, WorkerCredit
+from perdure.node.invoker.worker_credit import WorkerCredit
+from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep
 
 HANDLER = "Videos/publish"
 
@@ -77,8 +78,8 @@ def test_a_full_worker_gets_an_untried_handler_only_as_a_last_resort() -> None:
 def test_a_held_step_leaves_a_full_workers_offer_to_the_next_attempt() -> None:
     async def work() -> None:
         slots, started = await connect({"full": -1}), []
-        held = slots.enqueue(HANDLER, (3, 0), lambda: started.append("held"), no_limit())
-        slots.hold(held, HeldStep((3, 0), "full", "", held.cancel))
+        step = HeldStep((3, 0), "full", "", lambda: started.append("displaced"))
+        slots.hold(HANDLER, step, lambda: started.append("held"), no_limit())
         slots.enqueue(HANDLER, (3, 1), lambda: started.append("new"), no_limit())
         await until(lambda: bool(started))
         assert started == ["new"]
@@ -107,7 +108,7 @@ def test_a_full_host_delays_only_its_own_invocations() -> None:
 def test_a_burst_does_not_starve_a_handler_with_a_smaller_offer() -> None:
     async def work() -> None:
         slots, started = await connect({"worker": 10}), []
-        slots.workers["worker"].free["Other/ping"] = 1
+        slots.workers["worker"].set_offers({HANDLER: 10, "Other/ping": 1})
 
         def start(handler: str, attempt: object) -> None:
             started.append(handler)

@@ -19,7 +19,7 @@ from perdure.cluster.protocol import controller
 from perdure.core.clock import Clock
 from perdure.core.entropy import SystemEntropy
 from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.worker_slots import WorkerCredit
+from perdure.node.invoker.worker_credit import WorkerCredit
 from perdure.node.workers import workers
 from perdure.sdk.client import async_client
 from perdure.sdk.runtime.stream_address import local_servers
