@@ -14,13 +14,21 @@ from pathlib import Path
 from bench import sandbox
 from bench.loadgen import Generator
 from bench.processes import BenchFailed
-from bench.shapes import deploys, jobs, many, state, stored, waiting
+from bench.shapes import deploys, handlers, jobs, many, state, stored, waiting
 from bench.shapes.node import Nodes
 from bench.shapes.shape import measure, report
 from bench.shapes.stalls import Stalls
 from bench.systems.program import Program, ProgramInCluster, ReferenceProgram
 
-SHAPES = waiting.SHAPES | stored.SHAPES | state.SHAPES | many.SHAPES | jobs.SHAPES | deploys.SHAPES
+SHAPES = (
+    waiting.SHAPES
+    | stored.SHAPES
+    | state.SHAPES
+    | many.SHAPES
+    | jobs.SHAPES
+    | deploys.SHAPES
+    | handlers.SHAPES
+)
 _WITH_REFERENCE = ("starts", "sleepers", "backlog")
 _DISK = "disk"
 """Takes far longer than the others, so it runs only if it is named."""

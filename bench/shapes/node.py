@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from bench.footprint import Usage, disk_mb, read_usage
 from bench.loadgen import Generator, Load
 from bench.processes import ROOT, BenchFailed
 from bench.shapes.stalls import Stalls
-from bench.systems.program import Program, ReferenceProgram
+from bench.systems.program import Program, ProgramInCluster, ReferenceProgram
 from bench.workloads import wait_idle
 
 PROGRAM = ROOT / "bench" / "apps" / "shapes_app.py"
@@ -141,6 +141,7 @@ class Nodes:
         self.folder = folder
         self.due_in_s = due_in_s
         self.generator = generator
+        self.is_cluster = system is ProgramInCluster
         self._system = system
         self._stalls = stalls
 
@@ -160,11 +161,15 @@ class Nodes:
         program: Path | str = PROGRAM,
         environment: Mapping[str, str] = {},
         is_warm: bool = True,
+        worker_options: Sequence[str] = (),
     ) -> Iterator[Node]:
         """Starts a node, and removes it afterwards. The program must serve ``Other/ping``."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
         system = self._system(folder, program, settings)
         system.environment = {"BENCH_URL": f"http://127.0.0.1:{system.port}", **environment}
+        if worker_options:
+            assert isinstance(system, Program), "only perdure starts its own workers"
+            system.worker_options = worker_options
         node = Node(system, self.generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later

@@ -18,6 +18,7 @@ class Program(Perdure):
         super().__init__(folder)
         self.program = program
         self.environment: dict[str, str] = {}
+        self.worker_options: Sequence[str] = ("--processes", "1")
         self._settings = settings
 
     def command(self) -> tuple[list[str], dict[str, str]]:
@@ -27,7 +28,7 @@ class Program(Perdure):
         ), self.environment
 
     def _arguments(self) -> list[str]:
-        program = [str(self.program), "--processes", "1"] if self.program else []
+        program = [str(self.program), *self.worker_options] if self.program else []
         return program + [word for setting in self._settings for word in ("--set", setting)]
 
     def spawn(self) -> Process:
