@@ -85,6 +85,7 @@ class ConnectedPrograms:
         self._registry = registry
         self._rule_store = rule_store
         self._runtime = runtime
+        self._turn = asyncio.Lock()
         self._clock, self._entropy, start_task = process
         self.hash_seed = HashSeedStore(metadata, self._entropy)
         self._returning: dict[str, asyncio.TimerHandle] = {}
@@ -168,6 +169,10 @@ class ConnectedPrograms:
             RightMissing: The caller lacks permission to serve or take over one of the services.
             PerdureError: The program can't be registered.
         """
+        # Workers tend to connect together, and a large manifest takes tens of milliseconds. Let
+        # only one proceed in each iteration of the event loop.
+        async with self._turn:
+            await asyncio.sleep(0)
         self._runtime.gateway.check_version(CONNECTED_HANDLERS, "connected workers")
         discovered = parse_manifest(bytes(announcement.manifest), announcement.sdk)
         names = {each.name for each in discovered.services}

@@ -1,6 +1,7 @@
 """Finds the handlers and pools on this node whose calls are waiting for a slot."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache, partial
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.progress.slot_holders import SlotHolders, SlotKey, collect_holders
@@ -11,6 +12,8 @@ from perdure.engine.tables.invoked_index import split_queue
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import find_pause
 from perdure.node.partition.pool_statistics import waiting_since_ms
+from perdure.node.workers.connections import WorkerInfo
+from perdure.proto.worker_slots import WorkerStatus
 
 
 async def find_slot_queues(context: Context, grace_ms: int) -> list[Queue]:
@@ -24,11 +27,12 @@ async def find_slot_queues(context: Context, grace_ms: int) -> list[Queue]:
     if not due_at_ms and not any(local.processor.store.pools.scan(b"", 1) for local in led):
         return []
     holders = await collect_holders(context)
+    find_limit = cache(partial(_find_full_limit, context.workers.statuses()))
     queues: list[Queue] = []
     for handler, since_ms in due_at_ms.items():
         if find_pause(context.rule_store.ruleset.pauses, handler):
             continue  # Its calls aren't due, and the pause has its own warning.
-        if rivals := _find_rivals(context, handler, holders):
+        if rivals := _find_rivals(context, handler, holders, find_limit):
             own = holders.get(("handler", handler), rivals)
             moved_at_ms = max(since_ms, rivals.active_at_ms, own.active_at_ms)
             queues.append(Queue("slots", handler, rivals.examples, moved_at_ms, grace_ms))
@@ -36,7 +40,10 @@ async def find_slot_queues(context: Context, grace_ms: int) -> list[Queue]:
 
 
 def _find_rivals(
-    context: Context, handler: str, holders: Mapping[SlotKey, SlotHolders]
+    context: Context,
+    handler: str,
+    holders: Mapping[SlotKey, SlotHolders],
+    find_limit: Callable[[str, str], SlotKey | None],
 ) -> SlotHolders | None:
     """Returns the invocations that hold the slots for which a handler is waiting.
 
@@ -46,19 +53,29 @@ def _find_rivals(
     service, _, name = handler.partition("/")
     route = context.registry.catalogue.latest(service, name)
     deployment = route.deployment_id if route is not None else ""
+    if limit := find_limit(deployment, service):
+        return holders.get(limit)
+    return (
+        holders.get(("handler", handler))
+        or holders.get(("service", service))
+        or holders.get(("deployment", deployment))
+    )
+
+
+def _find_full_limit(
+    statuses: list[tuple[WorkerInfo, WorkerStatus]], deployment: str, service: str
+) -> SlotKey | None:
     workers = [
         each
-        for worker, each in context.workers.statuses()
+        for worker, each in statuses
         if not each.is_draining and worker.deployment == deployment
     ]
     limits = [each.services[service] for each in workers if service in each.services]
-    of_service = holders.get(("service", service))
-    of_deployment = holders.get(("deployment", deployment))
     if limits and all(each.running_steps >= each.concurrency for each in limits):
-        return of_service
+        return "service", service
     if any(each.concurrency and each.running_steps >= each.concurrency for each in workers):
-        return of_deployment
-    return holders.get(("handler", handler)) or of_service or of_deployment
+        return "deployment", deployment
+    return None
 
 
 def _pool_queues(
