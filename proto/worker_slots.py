@@ -10,6 +10,12 @@ the worker is full but still accepts that many attempts, because the handler has
 there and may not need a slot, or because they are to take turns with the worker's own retries.
 """
 
+HAS_STEPS_PREFIX = "+"
+"""Marks additional names in that list: handlers that have run a step on some worker.
+
+Workers before 0.9.0 ignore them, like any unknown name.
+"""
+
 RESERVE_PATH = "/slots/reserve"
 """``POST`` a ``Reservation`` to reserve a slot for an invocation's next step.
 

@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-# Starting this many attempts takes about 20 ms.
-STARTS_PER_ITERATION_MAX = 64
+# Starting this many attempts takes about 40 ms if each compares 50 workers.
+STARTS_PER_ITERATION_MAX = 32
 
 T = TypeVar("T")
 

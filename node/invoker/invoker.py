@@ -26,6 +26,7 @@ from perdure.engine.tables.ruleset import find_pause
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.backlog import Backlog
+from perdure.node.invoker.batches import visit_in_batches
 from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.invoker.fair_queue import FairQueue, SlotPool
@@ -427,13 +428,15 @@ class Invoker:
         An invocation is retried if it is waiting for a worker, or if its last attempt couldn't
         reach the service or needed new code.
         """
-        for session in list(self._sessions.values()):
+        unblocked = []
+        for session in self._sessions.values():
             failed = session.last_failure
             may_be_helped = failed is not None and (
                 not failed.is_reached or failed.failure.code == NEEDS_NEW_CODE
             )
             if lacks_process(session) or (is_backing_off(session) and may_be_helped):
-                session.retry_now()
+                unblocked.append(session)
+        visit_in_batches(InvocationSession.retry_now, unblocked)
         if self._owners is not None:
             self._missing.open_connected(self._owners.workers)
         if self._backlog.queues:

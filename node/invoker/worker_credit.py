@@ -23,6 +23,7 @@ class WorkerCredit:
         self.attempts: dict[object, str] = {}  # maps each attempt to its handler
         self._counts: dict[str, int] = {}  # attempts per handler
         self.requested_handlers: frozenset[str] | None = None  # while a request is open
+        self.shared_count = 0  # how many handlers with steps the worker has been told about
 
     def set_offers(self, free: dict[str, int]) -> None:
         self.free, self._offers = free, set(free.values())

@@ -6,7 +6,8 @@ the same offer indefinitely. When the credits run out, invocations queue on the 
 the node request a new offer.
 
 Dispatch examines only what has changed: a worker with new credit is matched against the queues, and
-a queue with a new entry against the workers. Only a periodic *sweep* matches all against all.
+a queue with a new entry against the workers. An open request is replaced only during a *sweep*,
+which also notices workers that have left.
 
 An attempt leaves the queue only when the concurrency limiter also allows it to start. Otherwise a
 burst would keep the limiter full, and block other handlers until the burst was over.
@@ -18,6 +19,7 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from itertools import islice
 from typing import Any, NamedTuple
 
 from perdure.core.limits import SLOTS_POLL_MS, WORKER_POLL_MS
@@ -27,6 +29,7 @@ from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX, visit_in_batc
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 from perdure.node.invoker.slot_queues import Rank, SlotQueue, SlotQueues
 from perdure.node.invoker.worker_credit import WorkerCredit, best_of
+from perdure.proto.worker_slots import HAS_STEPS_PREFIX
 
 # Maximum number of invocations that may wait inside one worker. Any more are recalled, because each
 # occupies a stream and possibly a thread for synchronous handlers.
@@ -38,7 +41,7 @@ SWEEP_MS_PER_WORKER = 5
 RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
 """Asks a worker how many free slots it has for each handler.
 
-The arguments are the worker's ID and the handlers that have invocations waiting. Returns None if
+The arguments are the worker's ID and the list that ``SLOTS_PATH`` expects. Returns None if
 the worker doesn't respond. Handlers missing from the response have no limit.
 """
 
@@ -77,12 +80,14 @@ class DeploymentSlots:
         self._changed_queues = set[SlotQueue]()
         # The queues that each worker could serve when it was examined. Dispatch empties this.
         self._matches: dict[WorkerCredit, set[SlotQueue]] = {}
+        self._outdated = set[WorkerCredit]()  # Their open requests may omit a waiting handler.
+        self._with_steps: dict[str, None] = {}  # the handlers that have run a step on any worker
         self._held: dict[QueuedStart, HeldStep] = {}
         self._review_timer = Timer()
         self._tasks = TaskSet()
         self._busy_sweep = Timer()
         self._idle_sweep = Timer()
-        self._is_wake_due = False
+        self._is_wake_due = self._is_sweep_due = False
         self._limiter: ConcurrencyLimiter | None = None
         # A single entry in the limiter's queue, used by whichever attempt is next.
         self._limiter_wait: QueuedStart | None = None
@@ -135,7 +140,7 @@ class DeploymentSlots:
         return next(iter(self._usable(host)), None)
 
     def is_usable(self, worker: str, host: str) -> bool:
-        return worker in self._usable(host)
+        return worker in self.workers and worker in self._usable(host)
 
     def hold(
         self, handler: str, step: HeldStep, start: Callable[[], None], limiter: ConcurrencyLimiter
@@ -284,12 +289,18 @@ class DeploymentSlots:
         return False
 
     def _wake(self) -> None:
-        self._is_wake_due = False
-        self._dispatch()
+        is_sweep = self._is_sweep_due
+        self._is_wake_due = self._is_sweep_due = False
+        self._dispatch(is_sweep=is_sweep)
 
     def _sweep(self) -> None:
-        self._changed_workers.update(self.workers.values())
-        self._dispatch(is_sweep=True)
+        """Renews the requests that are missing or outdated."""
+        for worker in self.workers.values():
+            if worker.requested_handlers is None or worker in self._outdated:
+                self._changed_workers.add(worker)
+        self._outdated.clear()
+        self._is_sweep_due = True
+        self._wake_soon()
 
     def _dispatch(self, is_admitted: bool = False, is_sweep: bool = False) -> None:
         """Starts the attempts that have a slot, and requests offers for the others."""
@@ -305,7 +316,7 @@ class DeploymentSlots:
             # Replacing open requests for each new queue would cost one per handler and worker.
             if worker.requested_handlers is None or (is_sweep and worker.free is not None):
                 self._request_more(worker, usable, renews_unused=is_sweep and is_finished)
-        if not is_sweep and not self._busy_sweep.is_pending:
+        if (self._outdated or not is_sweep) and not self._busy_sweep.is_pending:
             self._busy_sweep.start(SWEEP_MS_PER_WORKER * len(self.workers) / 1000, self._sweep)
         if not self._idle_sweep.is_pending:  # workers may leave or freeze without answering
             self._idle_sweep.start(SLOTS_POLL_MS / 1000, self._sweep)
@@ -314,16 +325,18 @@ class DeploymentSlots:
         """Updates ``_matches``. Returns the workers that were examined."""
         examined = []
         for worker in self.workers.values():
+            queues = [
+                each for each in self._changed_queues if worker.id in usable.get(each.host, ())
+            ]
+            requested = worker.requested_handlers
+            if queues and requested and any(each.handler not in requested for each in queues):
+                self._outdated.add(worker)
             if worker in self._changed_workers:
                 self._matches[worker] = worker.select(self._queues_for(worker, usable))
                 examined.append(worker)
-            elif self._changed_queues:
-                queues = [
-                    each for each in self._changed_queues if worker.id in usable.get(each.host, ())
-                ]
-                if queues:
-                    self._matches.setdefault(worker, set()).update(worker.select(queues))
-                    examined.append(worker)
+            elif queues:
+                self._matches.setdefault(worker, set()).update(filter(worker.can_serve, queues))
+                examined.append(worker)
         self._changed_workers.clear()
         self._changed_queues.clear()
         return examined
@@ -372,6 +385,7 @@ class DeploymentSlots:
                     workers.append(worker)
                 else:  # Handlers share slots, so its other matches are probably outdated too.
                     self._matches[worker] = worker.select(queues)
+                    self._outdated.add(worker)
         return workers
 
     def _request_more(self, worker: WorkerCredit, usable: _Usable, renews_unused: bool) -> None:
@@ -389,13 +403,18 @@ class DeploymentSlots:
 
     def _refresh(self, worker: WorkerCredit, handlers: frozenset[str]) -> None:
         worker.requested_handlers = handlers
+        self._outdated.discard(worker)
         work = self._read_response(worker, handlers, set(worker.attempts))
         self._tasks.start(work, name="workers.slots")
 
     async def _read_response(
         self, worker: WorkerCredit, handlers: frozenset[str], accounted: set[object]
     ) -> None:
-        free = await self._request_slots(worker.id, sorted(handlers))
+        # Otherwise, every full worker would accept each handler once, only to queue its step.
+        unshared = islice(self._with_steps, worker.shared_count, None)
+        names = [*sorted(handlers), *(HAS_STEPS_PREFIX + handler for handler in unshared)]
+        shared_count = len(self._with_steps)
+        free = await self._request_slots(worker.id, names)
         if free is None:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
         if worker.requested_handlers is not handlers:
@@ -403,6 +422,8 @@ class DeploymentSlots:
         worker.requested_handlers = None
         if free is not None:
             worker.set_offers(free)
+            worker.shared_count = shared_count
+            self._with_steps |= {handler: None for handler, offer in free.items() if not offer}
             for attempt in accounted:
                 worker.discard(attempt)
             if len(worker.attempts) < worker.smallest_offer:

@@ -149,6 +149,7 @@ class HandlerSlots:
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
         self.service = service
+        self.has_steps_elsewhere = False  # Whether they need threads is unknown.
         self.threads, self.abandoned = slots.threads, slots.abandoned
         self.thread_queue = slots.thread_queue
         self.reserved: dict[bytes, bool] = {}  # invocation id -> whether a thread is reserved too
@@ -172,7 +173,7 @@ class HandlerSlots:
         with_threads = min(free, self.threads.free)
         if self._uses_threads:
             return with_threads
-        if self._has_steps:
+        if self._has_steps or (self.has_steps_elsewhere and not free):
             return free
         # The handler may never need a slot, so a full worker must not block it. The allowance grows
         # with each attempt that runs no steps.

@@ -7,7 +7,13 @@ from collections.abc import Mapping
 import msgspec
 
 from perdure.core.limits import SLOTS_POLL_MS, STEP_LASTING_MS
-from perdure.proto.worker_slots import ServiceSlots, WorkerStatus, decode_wanted, encode
+from perdure.proto.worker_slots import (
+    HAS_STEPS_PREFIX,
+    ServiceSlots,
+    WorkerStatus,
+    decode_wanted,
+    encode,
+)
 from perdure.sdk.runtime.live_steps import LiveStep, Registry
 from perdure.sdk.runtime.slots import HandlerSlots, Limit, Slots
 from perdure.web.exchange import Exchange
@@ -42,6 +48,9 @@ class SlotOffers:
         except msgspec.DecodeError as error:
             exchange.respond(400, [], str(error).encode())
             return
+        for name in names:
+            if name.startswith(HAS_STEPS_PREFIX) and name[1:] in self._handlers:
+                self._handlers[name[1:]].has_steps_elsewhere = True
         wanted = [self._handlers[name] for name in names if name in self._handlers]
         if not wanted:
             self._respond(exchange)

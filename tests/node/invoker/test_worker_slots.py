@@ -4,9 +4,11 @@ import asyncio
 from functools import partial
 from unittest.mock import patch
 
+import pytest
 from tests.support.polling import until
 from tests.web.loopback import run
 
+from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.invoker.worker_credit import WorkerCredit
 from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep
@@ -134,6 +136,99 @@ def test_handlers_with_the_same_offer_share_it() -> None:
     worker.add("first", "Videos/cut")
     worker.add("second", "Other/ping")
     assert (worker.available("Videos/encode"), worker.available("Other/ping")) == (1, 48)
+
+
+class FullWorkers:
+    """Workers with one occupied slot each, which hold every request after the first."""
+
+    def __init__(self, workers: int, handlers: int) -> None:
+        self.ids = [f"worker-{number}" for number in range(workers)]
+        self.handlers = [f"Tasks/task{number}" for number in range(handlers)]
+        self.requests, self.started = [], []
+        self.slots = DeploymentSlots(self.ask, lambda _: self.ids)
+
+    async def ask(self, _: str, names: list[str]) -> dict[str, int]:
+        if names:
+            self.requests.append(names)
+            await asyncio.Event().wait()
+        return dict.fromkeys(self.handlers, 1)
+
+    async def fill(self) -> None:
+        for id in self.ids:
+            self.slots.add(id)
+        await until(lambda: all(each.free for each in self.slots.workers.values()))
+        for id in self.ids:
+            self.slots.on_start(id, "attempt", self.handlers[0])
+        for handler in self.handlers * 2:
+            self.slots.enqueue(handler, (3, 0), partial(self.start, handler), no_limit())
+            await asyncio.sleep(0)
+        await until(lambda: self.requests.count(sorted(self.handlers)) == len(self.ids))
+
+    def start(self, handler: str) -> None:
+        self.started.append(handler)
+        self.slots.on_start(self.slots.choose(handler, has_grant=True), "attempt", handler)
+
+
+def test_a_freed_slot_goes_to_the_next_queue_without_comparing_all() -> None:
+    async def work() -> None:
+        full = FullWorkers(workers=20, handlers=200)
+        await full.fill()
+        assert len(full.requests) < 20 * 200 / 4
+        spy = {"autospec": True, "side_effect": WorkerCredit.available}
+        with patch.object(WorkerCredit, "available", **spy) as available:
+            for id in full.ids[:3]:
+                full.slots.on_end(id, "attempt")
+            await until(lambda: len(full.started) == 3)
+        assert full.started == full.handlers[:3]
+        assert available.call_count < 200
+        full.slots.close()
+
+    run(work)
+
+
+@pytest.mark.parametrize("event", ["free slots", "deploy", "lost worker", "first worker"])
+def test_a_long_queue_starts_in_order_over_several_iterations(event: str) -> None:
+    async def work() -> None:
+        free, started, limiter = {"worker": 200}, [], no_limit()
+        slots = await connect(free)
+        for age in range(200):
+            if event == "first worker":
+                limiter.wait_for_worker(partial(started.append, age))
+            else:
+                slots.enqueue(HANDLER, (3, age), partial(started.append, age), limiter)
+        limiter.set_workers(1, 1000)
+        if event == "deploy":
+            slots.release_all()
+        elif event == "lost worker":
+            free.clear()
+        for iteration in range(20):
+            assert len(started) <= iteration * STARTS_PER_ITERATION_MAX
+            await asyncio.sleep(0)
+        assert started == [*range(200)]
+        slots.close()
+
+    run(work)
+
+
+def test_workers_are_told_once_which_handlers_have_steps() -> None:
+    async def work() -> None:
+        requests = []
+
+        async def ask(worker: str, names: list[str]) -> dict[str, int]:
+            if worker == "new":
+                requests.append(names)
+            return {HANDLER: 0, "Other/ping": -1}
+
+        slots = DeploymentSlots(ask, lambda _: ["new"])
+        slots.add("old")
+        await until(lambda: slots.workers["old"].free is not None)
+        slots.add("new")
+        slots.enqueue(HANDLER, (3, 0), pytest.fail, no_limit())
+        await until(lambda: len(requests) >= 2)
+        assert requests[:2] == [[f"+{HANDLER}"], [HANDLER]]
+        slots.close()
+
+    run(work)
 
 
 class NeverSilent:
