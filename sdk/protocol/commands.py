@@ -29,7 +29,7 @@ _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = _KEY_PREFIX = 1000
 _UNDOES_FROM = 1003
 _DIGEST = 1004
-_WAKE_UP_TIME = 1
+_WAKE_UP_TIME, _IS_DISTINCT = 1, 1005
 _CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
 # SDK extensions of the run command. A field number below 16 saves a byte in every step.
 _FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
@@ -325,9 +325,16 @@ def _encode_step_name(name: str) -> bytes:
     return wire.text(_NAME, name)
 
 
-def sleep(completion: int, due_ms: int) -> Command:
+def sleep(completion: int, due_ms: int, *, is_distinct: bool = False) -> Command:
     payload = wire.number(_WAKE_UP_TIME, due_ms) + wire.number(_RESULT_COMPLETION, completion)
+    if is_distinct:
+        payload += wire.number(_IS_DISTINCT, 1)
     return Command(MessageType.SLEEP_COMMAND, payload)
+
+
+def is_distinct_sleep(command: Command) -> bool:
+    """Returns whether a timer fires separately from equal ones (see ``runtime/timers.py``)."""
+    return _IS_DISTINCT in dict(wire.fields(command.payload))
 
 
 _NO_OPTIONS = [None, None, None]

@@ -274,7 +274,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self._epoch: float | None = None
         self.numbers = 0  # the last number given to a task or future
         self.outer: asyncio.AbstractEventLoop | None = None  # the real loop that drives this one
-        self.is_paused = False  # the handler's thread is running, so nothing else may
+        self.is_paused = False  # the handler's thread is running, or a replay has yielded
         self.is_held = False  # recorded output must be sent before the handler continues
         self.tasks: dict[int, DurableTask[Any]] = {}
         self.unseen_failures: list[DurableFuture[Any]] = []  # failures that nothing was awaiting
@@ -528,12 +528,13 @@ class DurableLoop(asyncio.AbstractEventLoop):
         *args: Any,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        timer = asyncio.TimerHandle(when, callback, args, self, context)
-        if when <= self._time:
-            self._ready.append(timer)
-        elif self.attempt is not None and when != inf:  # ``anyio.sleep_forever`` passes inf
-            self.attempt.timers.start(self.attempt, timer, when - self._time)
-        return timer
+        attempt, delay_s = self.attempt, when - self._time
+        if delay_s <= 0 or attempt is None or when == inf:  # ``anyio.sleep_forever`` passes inf
+            timer = asyncio.TimerHandle(when, callback, args, self, context)
+            if delay_s <= 0:
+                self._ready.append(timer)
+            return timer
+        return attempt.timers.start(attempt, when, delay_s, (callback, args, self, context))
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Stops waiting for a durable timer. asyncio calls this when the handle is cancelled."""

@@ -1,7 +1,15 @@
-"""Durable timers: each timer of a handler's event loop is a sleep command in the journal."""
+"""Durable timers: each timer of a handler's event loop is a sleep command in the journal.
+
+asyncio compares timers by value, and hashes their due time. A handler's clock stands still, so many
+of its timers can share a due time. All but the first are therefore compared by identity, and their
+commands say so. Without that flag, equal timers run only one callback, as journals from releases
+up to 0.8.0 require.
+"""
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -14,19 +22,31 @@ if TYPE_CHECKING:
 # The server is notified immediately of a sleep longer than this, the default inactivity timeout.
 LONG_TIMER_MS = 60_000
 
+# The arguments of a ``TimerHandle`` that follow its due time.
+_Call = tuple[Callable[..., object], tuple[Any, ...], asyncio.AbstractEventLoop, Context | None]
+
 
 class Timers(msgspec.Struct):
     """The timers of one attempt that have neither fired nor been cancelled."""
 
     completions: dict[asyncio.TimerHandle, int] = {}
     latest_long: int = -1  # the completion ID of the latest timer longer than ``LONG_TIMER_MS``
+    due_times: set[float] = set()  # of all timers so far, in loop time
 
-    def start(self, attempt: "HandlerAttempt", timer: asyncio.TimerHandle, delay_s: float) -> None:
+    def start(
+        self, attempt: "HandlerAttempt", when: float, delay_s: float, call: _Call
+    ) -> asyncio.TimerHandle:
         """Records a timer, whose callback runs when the server reports that it is due."""
         attempt.check_open()
         completion = attempt.journal.next_completion()
         due_ms = attempt.clock.now_ms() + round(delay_s * 1000)
-        attempt.journal.add(commands.sleep(completion, due_ms))
+        is_distinct = when in self.due_times
+        self.due_times.add(when)
+        recorded = attempt.journal.add(commands.sleep(completion, due_ms, is_distinct=is_distinct))
+        if is_distinct and commands.is_distinct_sleep(recorded):
+            timer: asyncio.TimerHandle = _DistinctTimer(completion, when, call)
+        else:
+            timer = asyncio.TimerHandle(when, *call)
         self.completions[timer] = completion
         if delay_s * 1000 > LONG_TIMER_MS:
             self.latest_long = completion
@@ -36,9 +56,26 @@ class Timers(msgspec.Struct):
                 attempt.loop.fire(timer)
 
         attempt.listen(completion, fire)
+        return timer
 
     def forget(self, attempt: "HandlerAttempt", timer: asyncio.TimerHandle) -> None:
         """Stops waiting for a cancelled timer."""
         completion = self.completions.pop(timer, None)
         if completion is not None:
             attempt.forget_result(completion)
+
+
+class _DistinctTimer(asyncio.TimerHandle):
+    """A timer that equals no other, and has the same hash in every replay."""
+
+    __slots__ = ("_completion",)
+
+    def __init__(self, completion: int, when: float, call: _Call) -> None:
+        super().__init__(when, *call)
+        self._completion = completion
+
+    def __hash__(self) -> int:
+        return self._completion
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
