@@ -177,6 +177,8 @@ class ServicesInTest:
         endpoint = Endpoint(self.app, clock)
         endpoint.is_worker = True
         endpoint.step_hooks = self.hooks
+        # Otherwise, the machine's speed would reorder events, and long journals would skip time.
+        endpoint.pacing = None
         return endpoint, endpoint.on_head if self.replay != "each" else None
 
 

@@ -51,6 +51,7 @@ from perdure.sdk.runtime.handler_output import make_output
 from perdure.sdk.runtime.labels import LabelState
 from perdure.sdk.runtime.live_steps import LiveSteps, Registry
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
+from perdure.sdk.runtime.pacing import Pacing
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.runtime.pool_holds import hold_pool
 from perdure.sdk.runtime.retry_delays import encode_seen_notifications, encode_wake_up
@@ -75,7 +76,7 @@ if TYPE_CHECKING:
     from perdure.sdk.runtime.log_tail import LogTail
     from perdure.sdk.runtime.observer import Observer
 
-# A synchronous handler suspends after waiting this long, to free its thread.
+# A synchronous handler suspends after waiting at least this long, to free its thread.
 THREAD_WAIT_MS = 1_000
 # A longer history is replaced by its hash. Hashing a shorter one would cost more than keeping it.
 _HISTORY_BYTES_MAX = 128
@@ -88,7 +89,8 @@ def _event(method: _Event[P]) -> _Event[P]:
     """Makes a method an entry point for an event from the server or from a step.
 
     While a synchronous handler's thread is running, it owns the attempt. Events are then postponed,
-    and ``resume`` applies them in order.
+    and ``resume`` applies them in order. They also wait for a replay that has yielded, so the
+    points at which it yields can't affect the handler.
     """
 
     @wraps(method)
@@ -111,6 +113,7 @@ class HandlerAttempt:
     # These are class-level defaults, because most attempts never change them.
     definition: Any = None  # the chosen one, if the handler has previous definitions
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
+    pacing: Pacing | None = None  # set if the attempt shares a worker with others
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     cleanups: tuple[Callable[[], None], ...] = ()  # called once the attempt is over
     runs_middleware = True  # false in an inspection and in the automatic check
@@ -125,6 +128,7 @@ class HandlerAttempt:
     signals_digest = b""  # covers the signals, awakeables and promises received so far
     volatile_digest = b""  # covers the values that a retry may not see again
     _reporter: StepReporter | None = None
+    _has_yielded = False  # the loop is paused between two slices of a replay
     _awaits_sagas = False  # the handler has ended, but its sagas have yet to compensate
 
     def __init__(
@@ -214,6 +218,12 @@ class HandlerAttempt:
         """
         return len(self._results) <= self.steps.running_count and not self.signals.awaited
 
+    def find_idle_ms(self, shortest_ms: int) -> int:
+        """Returns how long the attempt should be idle before it ends, which costs a replay."""
+        if (pacing := self.pacing) is None:
+            return shortest_ms
+        return max(shortest_ms, pacing.find_idle_ms(self.journal.last_command, self.threads > 0))
+
     @property
     def description(self) -> str:
         """The invocation's ID and labels, for log messages."""
@@ -261,6 +271,7 @@ class HandlerAttempt:
     def on_connection_lost(self) -> None:
         """Ends the attempt after the connection was lost. The server will start a new one."""
         if not self.is_over:
+            self._abandon_replay()
             self.journal.is_ended = True
             self._unwind()
         self.output = ClosedOutput()
@@ -268,6 +279,7 @@ class HandlerAttempt:
 
     def stop(self) -> None:
         """Ends the attempt because this process is stopping. The server retries immediately."""
+        self._abandon_replay()
         if self.loop.is_paused:
             self.on_connection_lost()
         elif not self.is_closed:
@@ -347,9 +359,9 @@ class HandlerAttempt:
             self.flush()
 
     def resume(self) -> None:
-        """Resumes the event loop once a synchronous handler's thread has blocked or finished.
+        """Resumes the event loop after a pause, such as a turn of a synchronous handler's thread.
 
-        Events that arrived while the thread was running are then processed in order.
+        Events that arrived in the meantime are then processed in order.
         """
         self.loop.is_paused = False
         if self.is_over:
@@ -380,11 +392,12 @@ class HandlerAttempt:
             awaited = wire.data(1, self.find_condition().encode())
             has_steps = wire.number(2, 1) if self.steps.are_running else b""
             self.journal.send(MessageType.AWAITING_ON, awaited + has_steps)
-        if self.threads and waited_ms >= THREAD_WAIT_MS and not self.steps.are_running:
+        # A running step prevents the suspension, and its result restarts these checks.
+        can_free_thread = self.threads > 0 and not self.steps.are_running
+        if can_free_thread and waited_ms >= self.find_idle_ms(THREAD_WAIT_MS):
             self._suspend()
         self.flush()
-        # A running step prevents the suspension, and its result restarts these checks.
-        return not self.steps.are_running and self.threads > 0 and not self.is_over
+        return can_free_thread and not self.is_over
 
     @_event
     def on_steps_stopped(self) -> None:
@@ -607,7 +620,7 @@ class HandlerAttempt:
         if self.is_over:
             self.flush()
         elif self.loop.is_paused:
-            return  # ``resume`` continues once the handler's thread is waiting
+            return  # ``resume`` continues after the thread's turn, or with the next slice
         elif self.loop.is_held:
             self._flush_and_continue()
         else:
@@ -661,6 +674,7 @@ class HandlerAttempt:
 
     def _run(self) -> None:
         loop = self.loop
+        is_slice_over: Callable[[], bool] | None = None
         if self._task is None:
             if self.start.run is not None:
                 self.run.enter_part(self.journal, self.start.run)
@@ -697,12 +711,34 @@ class HandlerAttempt:
             # makes races between tasks end the same way in every replay.
             if not self.journal.notifications:
                 break
+            if self.journal.is_replaying and self.pacing is not None:
+                if is_slice_over is None:  # every slice delivers at least one notification
+                    is_slice_over = self.pacing.start_slice()
+                elif is_slice_over():
+                    self._yield_replay(self.pacing)
+                    return
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits before reaching it")
         if self.signals.contested and self.runs_steps:
             self.signals.report_abandoned(self, self._task)
         if self.journal.arguments is not None and self.runs_steps:
             warn_of_changed_arguments(self.start.name, self.journal.arguments)
+
+    def _yield_replay(self, pacing: Pacing) -> None:
+        self._has_yielded = self.loop.is_paused = True
+        with self.loop.hidden():
+            pacing.schedule_slice(self._continue_replay)
+
+    def _continue_replay(self) -> None:
+        if self._has_yielded:
+            self._has_yielded = False
+            self.resume()
+
+    def _abandon_replay(self) -> None:
+        """Drops the rest of a replay that has yielded, so that the attempt can end immediately."""
+        if self._has_yielded and not self.is_over:
+            self._has_yielded = self.loop.is_paused = False
+            self._postponed.clear()
 
     def _deliver(self, notification: Notification) -> None:
         completion, signal = notification.completion, notification.signal

@@ -22,6 +22,7 @@ from perdure.core.limits import HANDLER_THREADS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideHandler
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler
+from perdure.sdk.runtime.pacing import handler_threads
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import find_user_code
 
@@ -90,9 +91,11 @@ class HandlerThread:
         self.outer.call_soon(wake, argument)
 
     def _start(self, context: Context) -> None:
+        handler_threads.add(self)
         try:
             _threads().submit(context.run, self._main)
         except RuntimeError as error:  # no thread can be started
+            handler_threads.discard(self)
             self._resume(_Outcome(error=error))
 
     def _resume(self, request: Awaitable[Any] | _Outcome) -> None:
@@ -153,6 +156,7 @@ class HandlerThread:
             if is_watched:
                 set_profile(None)
             _current.thread = None
+            handler_threads.discard(self)
             events._set_running_loop(None)
         self._hand_back(outcome)
 
@@ -208,6 +212,7 @@ def _forget_threads() -> None:
     """
     _threads.cache_clear()
     _computing.clear()
+    handler_threads.clear()
 
 
 if hasattr(os, "register_at_fork"):  # a client on Windows imports the program too

@@ -128,6 +128,7 @@ class _Trial(HandlerAttempt):
         self.journal.on_much_unsent = self.loop.hold
         self.steps = StepTable(self.journal)
         self.runs_steps = False
+        self.pacing = attempt.pacing
         self.loop.is_guarded = attempt.loop.is_guarded
         self.loop.on_file_read = attempt.loop.on_file_read
         self.context = copy_context()  # with the variables that middleware has set

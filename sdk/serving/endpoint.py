@@ -27,6 +27,7 @@ from perdure.proto.worker_slots import (
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.pacing import Pacing
 from perdure.sdk.runtime.shutdown import watch_signals
 from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
 from perdure.sdk.runtime.stream_address import HEADER
@@ -88,6 +89,7 @@ class Endpoint:
         self._publishing = Batcher(STREAM_EVENT_PAUSE_MS)
         self.credentials: Callable[[Exchange], Headers] | None = None
         self.step_hooks = DEFAULT_HOOKS
+        self.pacing: Pacing | None = Pacing(self._clock)
         self.is_worker = False
         """True if requests arrive only over outbound connections, rather than on a port."""
         self.is_embedded = False
@@ -388,6 +390,7 @@ class Endpoint:
         self._attempts.add(attempt)
         attempt.handler_attempt = self._app.invoke(handler, version, attempt, self._clock)
         attempt.handler_attempt.steps.hooks = self.step_hooks
+        attempt.handler_attempt.pacing = self.pacing
         if b"traceparent" in fields:
             attempt.handler_attempt.traceparent = fields[b"traceparent"].decode("latin-1")
         streams = attempt.handler_attempt.steps.streams

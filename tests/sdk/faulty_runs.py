@@ -95,8 +95,13 @@ class _Server(SimulatedServer):
     start_fields = wire.data(1010, b"")  # asks for an ``Ending``
 
     def __init__(self, seed):
-        super().__init__(main.run, seed, input=b"", version=5 + seed % 11 % 3, cut=0, close=0)
+        version = 5 + seed % 11 % 3
+        super().__init__(main.run, seed, input=b"", version=version, cut=0, close=0, yields=0.3)
         self.seed, self.deliveries = seed, 0
+
+    def schedule_slice(self, resume):
+        """Lets no event intrude, because outcomes are compared with those of earlier releases."""
+        asyncio.get_running_loop().call_soon(resume)
 
     def _choose(self):
         if not self.due:

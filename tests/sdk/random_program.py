@@ -253,7 +253,7 @@ def _read(notification: Notification) -> str:
 def run_history(seed: int, version: int) -> SimulatedServer:
     """Runs a random program with random completions, cuts and cancellations."""
     program = RandomProgram(seed)
-    server = SimulatedServer(program.main, seed, version=version)
+    server = SimulatedServer(program.main, seed, version=version, yields=0.2)
     program.steps, server.is_strict = server.steps, True
     if server.dice.random() < 0.2:
         server.cancel()
@@ -270,7 +270,7 @@ def run_history(seed: int, version: int) -> SimulatedServer:
 def replay(seed: int, version: int, journal: list[tuple[int, bytes]], output: bytes) -> None:
     """Runs the program of a seed again, with a complete journal."""
     program = RandomProgram(seed)
-    server = SimulatedServer(program.main, seed, version=version, cut=0, close=0)
+    server = SimulatedServer(program.main, seed, version=version, cut=0, close=0, yields=0.5)
     server.journal, server.is_strict = journal, True
     assert server.run() == output, "the replay ends with another result"
     assert server.attempts == 1

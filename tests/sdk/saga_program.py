@@ -46,7 +46,7 @@ def has_timeouts(seed: int) -> bool:
 
 
 def make_server(seed: int, **options: float) -> SimulatedServer:
-    return SimulatedServer(main.run, seed, input=b"%d" % seed, **options)
+    return SimulatedServer(main.run, seed, input=b"%d" % seed, yields=0.2, **options)
 
 
 async def finish(server: SimulatedServer, cancel_at: int = -1) -> None:

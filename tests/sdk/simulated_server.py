@@ -18,6 +18,7 @@ _RUN, _SLEEP, _CALL = 0x8011, 0x800C, 0x800D
 _CALL_ID, _SIGNAL = 0x800E, 0xFBFF
 _ANY, _ALL_COMPLETED, _ALL = 1, 2, 4  # kinds of conditions; older protocols have the first one only
 _ATTEMPTS_MAX = 1_000
+_INTRUSION_RATE = 0.3  # how likely an event occurs between two slices of a replay
 
 
 class LocalStep:
@@ -50,6 +51,7 @@ class SimulatedServer:
 
     ``cut``: how likely the connection is lost at any moment. ``close``: how likely the server ends
     its side, so that the handler pauses. A paused handler runs again once its condition is met.
+    ``yields``: how likely a replay yields before a notification, so that other events can intrude.
     """
 
     start_fields = b""  # further fields of the Start message
@@ -62,12 +64,15 @@ class SimulatedServer:
         version: int = 7,
         cut: float = 0.1,
         close: float = 0.05,
+        yields: float = 0,
         key: str = "",
         input: bytes = b"null",
     ) -> None:
         self.dice = random.Random(seed)
         self.main, self.version, self.key = main, version, key
         self.cut, self.half_close = cut, close
+        self._yields, self._slice_dice = yields, random.Random(f"slices {seed}")
+        self._slices: deque[Callable[[], None]] = deque()
         self.journal: list[tuple[int, bytes]] = [(0x400, wire.value(14, input))]
         self.due: list[tuple[int, bytes]] = []  # notifications that may arrive now
         self.steps: list[Callable[[], None]] = []
@@ -134,6 +139,19 @@ class SimulatedServer:
         """Lets the next thing happen. Returns False if there is nothing to do but to wait."""
         if self.errors:
             raise AssertionError(self.errors[-1])
+        if self._slices:
+            self._continue_replay()
+            return True
+        return self._take_turn()
+
+    def _continue_replay(self) -> None:
+        is_complete = self.journal[-1][0] == MessageType.OUTPUT_COMMAND
+        while self._slices:
+            if self._slice_dice.random() < _INTRUSION_RATE and not (self._is_over or is_complete):
+                self._take_turn()
+            self._slices.popleft()()
+
+    def _take_turn(self) -> bool:
         if self._is_over:
             return self._begin_attempt() or self._complete_paused()
         assert self.attempt is not None
@@ -181,6 +199,7 @@ class SimulatedServer:
             live_steps=self.surviving_steps,
         )
         self.attempt.journal.is_strict = self.is_strict
+        self.attempt.pacing = self if self._yields else None
         self.attempt.traceparent = self.traceparent
         start = (
             wire.data(1, bytes(24))
@@ -216,6 +235,17 @@ class SimulatedServer:
                 )
                 found[identity] = 6 in fields
         return found
+
+    # --- Pacing -----------------------------------------------------------------------------------
+
+    def start_slice(self) -> Callable[[], bool]:
+        return lambda: self._slice_dice.random() < self._yields
+
+    def schedule_slice(self, resume: Callable[[], None]) -> None:
+        self._slices.append(resume)
+
+    def find_idle_ms(self, commands: int, has_thread: bool) -> int:
+        return 0
 
     # --- Output -----------------------------------------------------------------------------------
 

@@ -29,6 +29,7 @@ def simulated_handler_threads(dice: random.Random) -> Iterator[None]:
         finally:
             for thread in pool.threads:
                 thread.end()
+            threads.handler_threads.clear()  # some never had their first turn
 
 
 class _Pool:

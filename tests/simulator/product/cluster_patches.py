@@ -11,6 +11,7 @@ from uuid import UUID
 from tests.simulator.environment.handler_threads import simulated_handler_threads
 from tests.simulator.environment.loop import OWNER
 from tests.simulator.environment.ports import SimEntropy
+from tests.simulator.environment.replay_slices import random_replay_slices
 from tests.simulator.product.cluster_nodes import options_of_release
 from tests.simulator.product.cluster_workers import WorkerProcess, send_alone
 from tests.simulator.product.manifests import cached_schemas
@@ -80,4 +81,5 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
         stack.enter_context(patch.dict(os.environ))  # The backend sets the workers' API key.
         stack.enter_context(cached_schemas())
         stack.enter_context(simulated_handler_threads(dice))
+        stack.enter_context(random_replay_slices(dice))
         yield

@@ -17,6 +17,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 from tests.simulator.environment.handler_threads import simulated_handler_threads
 from tests.simulator.environment.loop import OrderedLoop
+from tests.simulator.environment.replay_slices import random_replay_slices
 from tests.simulator.environment.sockets import Sockets
 from tests.simulator.product.backend import HOST
 from tests.simulator.product.manifests import cached_schemas, restarted
@@ -179,6 +180,7 @@ class SingleNode:
             patch.object(running_steps, "unfinished", OrderedSet()),
             cached_schemas(),
             simulated_handler_threads(self._dice),
+            random_replay_slices(self._dice),
         ):
             yield
 
