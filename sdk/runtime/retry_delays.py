@@ -26,6 +26,10 @@ PAUSING_AT_MS = 1
 
 Resuming clears it like any other retry time, and earlier releases read it as "due".
 """
+# If its handler awaits something else too, an attempt must be idle this long before a backoff ends
+# it. A long journal extends the wait, but only so far, because the attempt may hold pool slots.
+BACKOFF_IDLE_MS = 250
+BACKOFF_IDLE_MS_MAX = 5_000
 _SEEN_NOTIFICATIONS = 1000  # a field of the Error and Suspension messages
 
 
@@ -59,7 +63,8 @@ class RetryDelays:
 
     The worker waits out delays of up to ``STEP_WAIT_MS``. If every running step has longer to wait,
     or the worker is shutting down, the invocation's attempt can end. The server then schedules the
-    retry.
+    retry. While the handler keeps receiving other results, the attempt stays open, because each of
+    them would otherwise cost a replay.
     """
 
     def __init__(self, attempt: "HandlerAttempt") -> None:
@@ -73,6 +78,8 @@ class RetryDelays:
         # The start times of retries whose failure would release pool slots, by completion ID.
         self._retried_at_ms: dict[int, int] = {}
         self._longest_retry_ms = 0  # the longest that such a retry has taken to fail
+        self._idle_timer: asyncio.TimerHandle | None = None  # None once it has fired
+        self._notifications = -1  # how many had arrived when that timer was started
 
     async def pause(self, step: WaitingStep, error: BaseException) -> None:
         """Pauses the invocation once its other steps have ended or are backing off.
@@ -198,6 +205,8 @@ class RetryDelays:
         Their failure counts may not have reached the server, so the counts are kept for the next
         attempt.
         """
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         while self._errors:
             step, _ = self._errors.popitem()
             step.stop_waiting()
@@ -237,7 +246,12 @@ class RetryDelays:
             has_failed = not isinstance(self._errors[last], NotDue)
             if is_closed and (delay_ms or has_failed or attempt.is_draining):
                 return delay_ms
-            return delay_ms if is_long and not is_recording else None
+            if not is_long or is_recording:
+                return None
+            if _stays_until_idle(attempt, has_failed):
+                self._restart_idle_timer_if_active()
+                return delay_ms if self._idle_timer is None else None
+            return delay_ms
         if attempt.is_draining:
             # If the handler may have more to do, the next worker waits out the delay instead.
             return 0 if awaits_more and server.keeps_retry_times else delay_ms
@@ -248,6 +262,19 @@ class RetryDelays:
         # This server wouldn't wake the handler. It also ends a cancelled invocation that repeats a
         # failure, even during cleanup.
         return None if awaits_more or attempt.cancellation.is_requested else delay_ms
+
+    def _restart_idle_timer_if_active(self) -> None:
+        attempt = self._attempt
+        if self._notifications != attempt.journal.received_notifications:
+            self._notifications = attempt.journal.received_notifications
+            if self._idle_timer is not None:
+                self._idle_timer.cancel()
+            idle_ms = min(attempt.find_idle_ms(BACKOFF_IDLE_MS), BACKOFF_IDLE_MS_MAX)
+            self._idle_timer = self._loop.call_later(idle_ms / 1000, self._on_idle)
+
+    def _on_idle(self) -> None:
+        self._idle_timer = None
+        self.update_soon()
 
     def _should_leave_pools(self) -> bool:
         """Returns whether the steps keep failing, and would otherwise hold pool slots forever."""
@@ -309,7 +336,20 @@ def find_wait_s_max(attempt: "HandlerAttempt", retry: Retry, failures: int) -> f
             return inf  # that count has just been reset
         # The count is only accurate if the server schedules either all retries or none.
         longest_s = max(longest_s, retry.delay(retry.tries - 1))
-    return -inf if longest_s * 1000 > STEP_WAIT_MS else STEP_WAIT_MS / 1000
+    if longest_s * 1000 > STEP_WAIT_MS:
+        return -inf
+    return inf if _stays_until_idle(attempt, has_failed=True) else STEP_WAIT_MS / 1000
+
+
+def _stays_until_idle(attempt: "HandlerAttempt", has_failed: bool) -> bool:
+    """Returns whether a long backoff leaves the attempt open for the handler's other results.
+
+    In a pool, a new failure releases the slots immediately, so that failing jobs don't hold up the
+    queue. Only an attempt that has been woken during the backoff stays open.
+    """
+    journal = attempt.journal
+    leaves_pools = journal.is_rate_limited or (journal.is_pooled and has_failed)
+    return not (leaves_pools or journal.is_input_closed or attempt.awaits_only_running_steps)
 
 
 def _asks_for_wake_up(attempt: "HandlerAttempt") -> bool:

@@ -21,26 +21,28 @@ async def throttled() -> None:
     raise RetryLater(3600)
 
 
-async def listen() -> None:
+async def listen(naps: int) -> None:
     task = asyncio.ensure_future(throttled())
+    for _ in range(naps):
+        await asyncio.sleep(0.1)
     while not await signal("stop", bool):
         pass
     task.cancel()
 
 
 @api.handler
-async def plain() -> None:
-    await listen()
+async def plain(naps: int = 0) -> None:
+    await listen(naps)
 
 
 @api.handler(pools=Pool("woken", concurrency=1))
-async def pooled() -> None:
-    await listen()
+async def pooled(naps: int = 0) -> None:
+    await listen(naps)
 
 
 @api.handler(pools=Pool("hourly", rate="1/2h", burst=1))
-async def rate_limited() -> None:
-    await listen()
+async def rate_limited(naps: int = 0) -> None:
+    await listen(naps)
 
 
 @pytest.fixture(autouse=True, params=["worker", "address"])
@@ -104,3 +106,10 @@ def test_retry_still_waits_for_the_rate_limit(durable):
     assert attempts == [1]
     durable.advance(minutes=2)
     assert attempts == [1, 2]
+
+
+@pytest.mark.parametrize(("handler", "expected"), [(plain, 1), (pooled, 2), (rate_limited, 9)])
+def test_frequent_results_share_an_attempt_unless_it_is_rate_limited(durable, handler, expected):
+    run = durable.client.send(handler, 8)
+    assert describe(durable, run)["reason"]["code"] == "failing"
+    assert (durable._engine.calls.total(), attempts) == (expected, [1])
