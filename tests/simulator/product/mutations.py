@@ -138,9 +138,10 @@ def _share_queue(
     _add_invoked(self, spec, session, id, host and "late")
 
 
-async def _ignore_retry_time(self: RetryDelays, step: WaitingStep, *args: Any) -> None:
-    step.retry_at_ms = 0
-    await _back_off(self, step, *args)
+async def _ignore_retry_time(self: RetryDelays, step: WaitingStep, error: Any, *args: Any) -> None:
+    if error is None:  # the step failed in an earlier attempt
+        step.retry_at_ms = 0
+    await _back_off(self, step, error, *args)
 
 
 def _retry_instead_of_pausing(*args: Any) -> Decision:

@@ -212,7 +212,9 @@ _HANDLERS = [
     Mutation(
         "timers-are-punctual",
         "a sleep ends when it is due",
-        patch.object(commands, "sleep", lambda id, due_ms: _sleep(id, due_ms - 500)),
+        patch.object(
+            commands, "sleep", lambda id, due_ms, **rest: _sleep(id, due_ms - 500, **rest)
+        ),
         _one(t.Sleep(2, 3)),
     ),
     Mutation(
