@@ -8,7 +8,7 @@ from perdure.core.limits import HANDLER_THREADS_MAX
 
 # A replay lets the worker serve other invocations this often.
 REPLAY_SLICE_MS = 10
-# An idle attempt stays this long per command, so that the wait is far longer than the next replay.
+# An idle attempt stays open this long per command, which is far longer than a replay takes.
 IDLE_MS_PER_COMMAND = 5
 # The remaining threads serve new handlers while the idle ones are being suspended.
 SCARCE_THREADS = HANDLER_THREADS_MAX * 3 // 4

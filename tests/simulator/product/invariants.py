@@ -427,7 +427,8 @@ def backoffs_are_not_cut_short(history: History) -> Verdicts:
 
 
 @invariant(
-    "A long backoff occupies no worker, unless another step of the invocation is running.",
+    "A long backoff occupies no worker, unless another step of the invocation is running or its "
+    "handler keeps receiving results.",
     _with_retry_times,
 )
 def backoffs_occupy_no_worker(history: History) -> Verdicts:
