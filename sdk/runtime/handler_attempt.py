@@ -383,8 +383,10 @@ class HandlerAttempt:
         if self._is_writing_paused or self.steps.are_being_recorded:
             return False  # the server already knows that the handler is waiting for it
         # The handler has no task until the journal is complete and earlier steps have stopped.
-        if self.is_over or self.loop.is_paused or self._task is None:
+        if self.is_over or self._task is None:
             return False
+        if self.loop.is_paused:
+            return True  # only traffic restarts these checks, and a replay may cause none
         if self._reporter is not None:
             self._reporter.update()
         if not self._has_reported_wait and self.journal.version >= 7:

@@ -67,6 +67,7 @@ def test_other_tasks_run_during_a_replay(is_trial):
 
     async def scenario():
         attempt, _ = start(try_out if is_trial else main, [INPUT, *[TICK] * 10], ticks)
+        assert attempt.note_waiting(100), "the endpoint must keep watching the attempt"
         assert await ticks.sample() == {3, 6, 9, 10}
         attempt.on_connection_lost()
 
