@@ -12,6 +12,7 @@ A call with an idempotency key is placed by that key alone. Clients that generat
 advised which buckets to use, following the same policy. See ``proto/automatic_keys.py``.
 """
 
+from collections import deque
 from collections.abc import Callable
 
 from perdure.core.hashing import SERVICE_BUCKETS, service_bucket_partition_key
@@ -22,6 +23,7 @@ from perdure.proto.automatic_keys import encode_buckets
 _BUSY_PERCENT = 70  # of one CPU core
 _LESS_BUSY_PERCENT = 20  # how much busier than its peers the node must be to shed calls
 _SMOOTHING = 4  # moving average length; roughly the measurements between two gossip reports
+_REPORT_AGE_MAX = 5  # how many measurements a peer's report can lag behind
 # The local fraction of calls is counted in sixteenths. It falls by ``_LESS`` after each busy
 # measurement, and rises by ``_MORE`` otherwise.
 _SHARES = 16
@@ -56,6 +58,7 @@ class CallPlacement:
         self._placed = _SHARES
         self._measured = 0.0, 0.0
         self._busy_percent = 0.0
+        self._recent_percents = deque[float](maxlen=_REPORT_AGE_MAX + 1)
 
     @property
     def busy_percent(self) -> int:
@@ -77,7 +80,11 @@ class CallPlacement:
         self._measured = at_s, cpu_s
         percent = 100 * (cpu_s - used_s) / max(at_s - before_s, 0.001)
         self._busy_percent += (percent - self._busy_percent) / _SMOOTHING
-        if percent > max(_BUSY_PERCENT, others_percent + _LESS_BUSY_PERCENT):
+        # The peers' reports are smoothed and delayed. If they were compared with the current load,
+        # a surge that reaches all nodes would make each one believe that it alone is busy.
+        self._recent_percents.append(self._busy_percent)
+        sustained_percent = min(percent, *self._recent_percents)
+        if percent > _BUSY_PERCENT and sustained_percent > others_percent + _LESS_BUSY_PERCENT:
             self._placed = max(self._placed - _LESS, 0)
         else:
             self._placed = min(self._placed + _MORE, _SHARES)

@@ -6,6 +6,7 @@ from itertools import groupby
 
 import pytest
 
+from perdure.cluster.protocol.failure_detector import FD_REPORT_TICKS
 from perdure.core.hashing import SERVICE_BUCKETS, idempotent_service_partition_key
 from perdure.core.ids import partition_of
 from perdure.node.routing.call_placement import CallPlacement
@@ -71,6 +72,8 @@ def test_the_busier_a_node_is_the_more_calls_spread_over_all() -> None:
 
     node.run(1, 0.5)
     assert kept() > 0.95
+    node.run(5, 0.9)
+    assert kept() > 0.95  # the peers may be just as busy, but haven't reported it yet
     node.run(2, 0.9)
     assert 0.6 < kept() < 0.75  # half of them, and a third of the others by chance
     node.run(5, 0.9)
@@ -82,6 +85,18 @@ def test_the_busier_a_node_is_the_more_calls_spread_over_all() -> None:
     assert node.placement.busy_percent > 95
     node.run(5, 1.0, others_percent=75.0)
     assert kept() < 0.4
+
+
+@pytest.mark.parametrize("report_age", range(1, FD_REPORT_TICKS + 2))
+@pytest.mark.parametrize("surge_ticks", [2, 8, 30])
+def test_surges_that_reach_all_nodes_are_not_forwarded(report_age: int, surge_ticks: int) -> None:
+    node = Node(OWN)
+    node.run(10, 0.0)
+    reports = [0] * report_age  # The peers have the same load as this node.
+    for cpu_share in ([1.0] * surge_ticks + [0.0] * surge_ticks) * 3:
+        node.run(1, cpu_share, others_percent=reports[-report_age])
+        reports.append(node.placement.busy_percent)
+        assert {*node.choose_partition_key(64)} <= OWN
 
 
 @pytest.mark.parametrize(("partitions", "nodes"), [(8, 3), (24, 12), (24, 24), (128, 24)])
