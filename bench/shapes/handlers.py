@@ -9,6 +9,7 @@ from bench.shapes.shape import Figures, Shape, Target
 
 _PROGRAM = PROGRAM.with_name("handlers_app.py")
 _HANDLERS_PER_WORKER = 10
+_CLUSTER_SIZE = 3
 _SLOTS_PER_WORKER = 4
 _UNQUEUED, _QUEUED = range(2), range(2, 10)
 """The rounds of each phase. A round calls every handler once."""
@@ -20,11 +21,13 @@ def measure_handlers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """A backlog of many handlers, with a worker for every ten of them"""
     for size in sizes:
         workers = max(size // _HANDLERS_PER_WORKER, 1)
-        per_node = math.ceil(workers / (3 if nodes.is_cluster else 1))
+        per_node = math.ceil(workers / (_CLUSTER_SIZE if nodes.is_cluster else 1))
         options = "--processes", str(per_node), "--concurrency", str(_SLOTS_PER_WORKER)
         environment = {"BENCH_HANDLERS": str(size)}
         with nodes.start(program=_PROGRAM, environment=environment, worker_options=options) as node:
             node.wait_until(partial(_has_workers, node, workers), "starting workers")
+            if nodes.is_cluster:  # A new cluster moves leaders on purpose.
+                node.wait_until(partial(_is_balanced, node), "balancing leaders")
             epochs = _sum_epochs(node) if nodes.is_cluster else 0
             figures = _compare(node, size, workers)
             if nodes.is_cluster:
@@ -61,6 +64,13 @@ def _compare(node: Node, handlers: int, workers: int) -> Figures:
 
 def _has_workers(node: Node, count: int) -> bool:
     return len(node.administer("GET", "/perdure/workers")["workers"]) >= count
+
+
+def _is_balanced(node: Node) -> bool:
+    status = node.administer("GET", "/perdure/cluster")
+    leads = [row["leads"] for row in status["nodes"]]
+    is_complete = len(leads) == _CLUSTER_SIZE and sum(leads) == len(status["partitions"])
+    return is_complete and max(leads) - min(leads) <= 1
 
 
 def _sum_epochs(node: Node) -> int:
