@@ -26,7 +26,7 @@ from perdure.core.limits import (
     ATTEMPTS_BUSY_SILENCE_MS_MIN,
     UNSENT_BYTES_MAX,
 )
-from perdure.node.invoker.batches import visit_in_batches
+from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX, visit_in_batches
 from perdure.node.invoker.fair_queue import FairQueue
 from perdure.node.registry.catalogue import Route
 from perdure.web.request_stream import Origin
@@ -190,10 +190,9 @@ class ConcurrencyLimiter:
         if attempt.is_busy:
             attempt.is_busy = False
             del self._busy[attempt]
-            if self._waiting.queues and not self._is_start_scheduled:
+            if self._waiting.queues:
                 # Deferred, because an attempt that fails immediately would re-enter this method.
-                self._is_start_scheduled = True
-                self._loop.call_soon(self._start_waiting)
+                self._start_soon()
 
     def add_sent(self, size: int) -> None:
         """Adds ``size`` bytes to the estimate of the service's unread data."""
@@ -223,10 +222,22 @@ class ConcurrencyLimiter:
         return len(self._busy) < self._busy_max
 
     def _start_waiting(self) -> None:
-        self._is_start_scheduled = False
-        while self._waiting and self._has_capacity():
+        # Capacity doesn't bound this loop: an attempt that goes on to wait for a slot uses none.
+        for _ in range(STARTS_PER_ITERATION_MAX):
+            if not (self._waiting and self._has_capacity()):
+                self._arm_timer()
+                return
             self._waiting.pop().start()
-        self._arm_timer()
+        self._start_soon()
+
+    def _start_soon(self) -> None:
+        if not self._is_start_scheduled:
+            self._is_start_scheduled = True
+            self._loop.call_soon(self._on_start_due)
+
+    def _on_start_due(self) -> None:
+        self._is_start_scheduled = False
+        self._start_waiting()
 
     def _arm_timer(self) -> None:
         if self._waiting and self._timer is None:

@@ -231,15 +231,20 @@ class Invoker:
                 self._missing.forget(queue)
             elif find_pause(former, split_queue(queue)[0]):
                 self._reopen(queue)
+        waiting = []
         for session in self.sessions():
             is_paused, was_paused = (
                 self._is_paused(session.queue),
                 find_pause(former, session.handler),
             )
             if is_paused and not was_paused:
-                session.on_handler_paused()
+                if session.attempt is None:  # It checks for a pause before its next attempt.
+                    waiting.append(session)
+                else:
+                    session.on_handler_paused()
             elif was_paused and not is_paused:
                 session.on_handler_resumed()
+        visit_in_batches(self._notify_if_paused, waiting)
         self._scan_paused()
 
     def is_starting(self, invocation: InvocationId) -> bool:
@@ -683,6 +688,10 @@ class Invoker:
         if not self._is_start_due:
             self._is_start_due = True
             self._loop.call_soon(self._start_queued)
+
+    def _notify_if_paused(self, session: InvocationSession) -> None:
+        if self._is_paused(session.queue):
+            session.on_handler_paused()
 
     def _start_queued(self) -> None:
         """Assigns free slots alternately to retries and new invocations, so neither can starve."""

@@ -1,5 +1,6 @@
 """A paused handler starts no attempts, whichever SDK it uses and however long its backlog is."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -49,6 +50,26 @@ def test_backlog_stays_in_the_tables_and_keeps_its_order(book: Playbook) -> None
     assert set_pauses(book, "S") == []
     assert set_pauses(book) == ["b"]
     assert started(book, "send b", *DONE) == ["c"]
+
+
+def test_waiting_sessions_end_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("perdure.node.invoker.batches.STARTS_PER_ITERATION_MAX", 2)
+
+    async def count_sessions() -> set[int]:
+        counts = set()
+        for _ in range(20):
+            counts.add(len(book.harness.invoker.sessions()))
+            await asyncio.sleep(0)
+        return counts
+
+    with closing(Playbook(busy_max=1)) as book:
+        book.run("deploy dp_1 S/h", [])
+        book.harness.propose(RaiseApplyVersion(SERVICE_PAUSES, VERSIONS[SERVICE_PAUSES]))
+        for name in "abcdefg":
+            book.run(f"invoke {name} S/h", [])
+        counts = book.harness.loop.create_task(count_sessions())
+        set_pauses(book, "S")
+        assert book.harness.loop.run_until_complete(counts) == {7, 5, 3, 1}
 
 
 def test_retry_waits_and_keeps_its_count(book: Playbook) -> None:

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from tests.web.loopback import run
 
+from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart, WaitingStarts
 from perdure.node.workers.workers import Workers
 
@@ -36,5 +37,19 @@ def test_release_starts_the_remaining_attempts_of_one_event_in_order() -> None:
         queued[2].cancel()  # between the release and the start
         await asyncio.sleep(0)
         assert started == [0, 3]
+
+    run(work)
+
+
+def test_limiter_yields_while_it_admits_attempts_that_use_no_capacity() -> None:
+    async def work() -> None:
+        limiter, started = ConcurrencyLimiter(0, int), list[int]()
+        for number in range(1000):
+            limiter.enqueue("S/h", partial(started.append, number))
+        limiter.set_workers(1, 1)
+        assert len(started) == STARTS_PER_ITERATION_MAX
+        for _ in range(1000 // STARTS_PER_ITERATION_MAX):
+            await asyncio.sleep(0)
+        assert started == [*range(1000)]
 
     run(work)
