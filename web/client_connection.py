@@ -35,6 +35,8 @@ if TYPE_CHECKING:  # Imported lazily, because only clusters need it.
 
 _KEEP_ALIVE_JITTER = 0.2
 _REFUSED_STREAM = 7
+# While reads fill its buffer of 256 kB, uvloop makes up to 32 in a row. With TLS, we get less.
+_FULL_READ_BYTES = 200_000
 
 
 class ClientConnection(asyncio.Protocol):
@@ -201,7 +203,9 @@ class ClientConnection(asyncio.Protocol):
         sent_before = self.sent_bytes
         self._handle(self.codec.receive(data))
         if self._rests is not None and self._rests.is_due(self._streams):
-            self._rest()
+            self._rest(self._limits.read_rest_ms)
+        elif len(data) >= _FULL_READ_BYTES:
+            self._rest(0)  # Yield to other connections: one read can hold thousands of calls.
         # A peer that uses Nagle's algorithm waits for a TCP ACK before sending more. If we wrote
         # anything above, it carried the ACK. Otherwise, bypass the kernel's delayed ACK.
         if not self._limits.is_peer_delaying or self.sent_bytes != sent_before:
@@ -322,10 +326,10 @@ class ClientConnection(asyncio.Protocol):
             self._is_read_paused = True
             self._transport.pause_reading()
 
-    def _rest(self) -> None:
+    def _rest(self, duration_ms: float) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
-            self._loop.call_later(self._limits.read_rest_ms / 1000, self._resume_reading)
+            self._loop.call_later(duration_ms / 1000, self._resume_reading)
 
     def _resume_reading(self) -> None:
         transport = self._transport

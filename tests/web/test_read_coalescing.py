@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection
 
 import pytest
-from tests.web.loopback import Echo, http_client, origin_at, run, send_request, serving
+from tests.web.loopback import MIB, Echo, http_client, origin_at, run, send_request, serving
 
 from perdure.web.connection_pool import ClientLimits
 from perdure.web.read_coalescing import READ_REST_STREAMS_MIN, READS_COUNTED, ReadRests
@@ -64,5 +64,20 @@ def test_busy_connection_rests_and_delivers_all_responses(monkeypatch: pytest.Mo
 
             calls = [asyncio.create_task(call()) for _ in range(2 * READ_REST_STREAMS_MIN)]
             await asyncio.gather(respond(), *calls)
+
+    run(main)
+
+
+def test_large_response_is_read_over_many_iterations() -> None:
+    async def main() -> None:
+        application = Echo()
+        application.response_body = bytes(8 * MIB)
+        async with serving(application) as (_, port), http_client() as client:
+            listener = send_request(client, origin_at(port))
+            while not listener.done.is_set():
+                before = len(listener.body)
+                await asyncio.sleep(0)
+                assert len(listener.body) - before < 0.6 * MIB
+            assert listener.body == application.response_body
 
     run(main)
