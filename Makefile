@@ -199,8 +199,8 @@ histories: install  ## Run and replay SEEDS random programs on the SDK's event l
 grow: install  ## Scale from one node to three, five and back to three under load and crashes, ROUNDS times.
 	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/process/test_growth.py
 
-soak: install  ## Run a mixed load for MINUTES, and report the growth of memory, descriptors, threads and disk.
-	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES))
+soak: install $(if $(CLUSTER),$(GROUP)-chaos)  ## Run a mixed load for MINUTES, and report what grows. CLUSTER=1 uses three nodes, with faults and deploys; needs root.
+	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(CLUSTER),--cluster) $(if $(SEED),--seed $(SEED))
 
 soak-http: install  ## Send a million HTTP streams through one client and server.
 	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak

@@ -1,4 +1,4 @@
-"""The program of ``bench/soak.py``: a handler for each way in which an invocation can go."""
+"""The program of ``bench/soak``: a handler for each way in which an invocation can go."""
 
 import asyncio
 

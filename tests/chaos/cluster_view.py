@@ -2,16 +2,19 @@
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from tests.namespaces.machine import Container
-from tests.process.calls import NoResponse, request
+from tests.process.calls import NoResponse, Response, request
 from tests.support.polling import until
 
 INGRESS = 8080
 ADMIN = 9070
 _GLANCE_SECONDS = 3.0
+_COMPARED_SECONDS = 60.0
 # Timeout for a complete recovery after the end of a fault.
 _HEALED_SECONDS = 300.0
 
@@ -78,6 +81,37 @@ class ClusterView(ABC):
             missing, lambda found: found == [], details=lambda: tail(node), timeout=_HEALED_SECONDS
         )
 
+    def others_admin_port(self, node: Container) -> int:
+        return next(item for item in self._present() if item is not node).ports[ADMIN]
+
+    async def compare_replicas(self, expect: Callable[[bool, str], None]) -> int:
+        """Checks that the replicas of each log are equal and complete.
+
+        A record may be on no replica only if it is durable in all tables, because two disks may
+        have been lost one after the other. Returns the number of segments compared.
+        """
+        port = self._present()[0].ports[ADMIN]
+        seen = await request(port, "GET", "/perdure/logs")
+        compared = 0
+        for log in seen.json()["logs"]:
+            path = f"/perdure/logs/{log['partition']}/verify"
+            response = await request(port, "POST", path)
+            if not _is_verified(response):
+                poll = partial(request, port, "GET", path)
+                response = await until(poll, _is_verified, timeout=_COMPARED_SECONDS)
+            found = response.json()
+            response = await request(port, "GET", f"/perdure/partitions/{log['partition']}")
+            in_tables = min(replica["durable_lsn"] for replica in response.json()["replicas"])
+            violations = [
+                row
+                for row in found["segments"]
+                if row["diverging"]
+                or any(extent["upper_lsn"] > in_tables + 1 for extent in row["missing"])
+            ]
+            expect("failure" not in found and not violations, f"the log is not sound: {found}")
+            compared += len(found["segments"])
+        return compared
+
     async def _problem_of(self, node: Container) -> str:
         seen = await self.read_status(node)
         if seen is None:
@@ -97,3 +131,7 @@ def tail(node: Container, line_count: int = 12) -> str:
     """Returns the last lines of a node's log, for error messages."""
     lines = node.log_path.read_text(errors="replace").splitlines()[-line_count:]
     return "".join(f"\n  {node.name}| {line}" for line in lines)
+
+
+def _is_verified(response: Response) -> bool:
+    return response.status not in (200, 202) or not response.json()["is_under_way"]

@@ -42,7 +42,6 @@ _STREAM_CLIENTS = 4
 _INVOCATION_CLIENTS = 4
 _ANSWER_SECONDS = 12.0
 _FORMED_SECONDS = 300.0
-_COMPARED_SECONDS = 60.0
 _DISK_BYTES = 1 << 30
 _ZONE_LATENCY_SECONDS = 0.02  # one way
 
@@ -154,9 +153,6 @@ class ChaosRun(CrashRun, ClusterView):
         port = self.others_admin_port(node)
         return lambda method, path: request(port, method, path)
 
-    def others_admin_port(self, node: Container) -> int:
-        return next(item for item in self._present() if item is not node).ports[ADMIN]
-
     # --- Load and verdict -------------------------------------------------------------------------
 
     async def load(self, fault: Callable[["ChaosRun"], Awaitable[None]]) -> None:
@@ -194,37 +190,10 @@ class ChaosRun(CrashRun, ClusterView):
         await self.resend_all()
         self.expect(await self.read_cells() == cells, "requests that came again had an effect")
         self.violations += await asyncio.to_thread(self.history.check, self.folder)
-        await self._compare_replicas()
+        self.compared = await self.compare_replicas(self.expect)
         self.check_alive()
         for node in self._present():
             await self._stop(node)
-
-    async def _compare_replicas(self) -> None:
-        """Checks that the replicas of each log are equal and complete.
-
-        A record may be on no replica only if it is durable in all tables, because two disks may
-        have been lost one after the other.
-        """
-        port = self._present()[0].ports[ADMIN]
-        seen = await request(port, "GET", "/perdure/logs")
-        for log in seen.json()["logs"]:
-            path = f"/perdure/logs/{log['partition']}/verify"
-            response = await request(port, "POST", path)
-            async with asyncio.timeout(_COMPARED_SECONDS):
-                while response.status in (200, 202) and response.json()["is_under_way"]:
-                    await self.wait_briefly()
-                    response = await request(port, "GET", path)
-            found = response.json()
-            response = await request(port, "GET", f"/perdure/partitions/{log['partition']}")
-            in_tables = min(replica["durable_lsn"] for replica in response.json()["replicas"])
-            violations = [
-                row
-                for row in found["segments"]
-                if row["diverging"]
-                or any(extent["upper_lsn"] > in_tables + 1 for extent in row["missing"])
-            ]
-            self.expect("failure" not in found and not violations, f"the log is not sound: {found}")
-            self.compared += len(found["segments"])
 
     async def _stop(self, node: Container) -> None:
         code = await asyncio.to_thread(node.stop)

@@ -154,22 +154,30 @@ class Network:
 
 @dataclass(slots=True)
 class Volume:
-    """A disk of one container, at most ``size`` bytes large."""
+    """A disk of one container, at most ``size`` bytes large.
+
+    Without a size, it is a folder on the machine's disk, and can't be filled.
+    """
 
     path: Path
-    size: int
+    size: int | None
     owner: int
 
     def create(self) -> None:
         self.path.mkdir(parents=True, exist_ok=True)
+        if self.size is None:
+            os.chown(self.path, self.owner, self.owner)
+            return
         options = f"size={self.size},mode=755,uid={self.owner},gid={self.owner}"
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", self.path], check=True)
 
     def close(self) -> None:
-        subprocess.run(["umount", "--lazy", self.path], check=True)
+        if self.size is not None:
+            subprocess.run(["umount", "--lazy", self.path], check=True)
 
     def fill(self) -> None:
         """Fills the free space."""
+        assert self.size is not None, "this would fill the machine's disk"
         with (self.path / _FILLER).open("ab", buffering=0) as file:
             for size in (1024 * 1024, 4096):
                 with contextlib.suppress(OSError):
@@ -418,7 +426,7 @@ class Machine:
         services: Mapping[str, Service],
         *,
         seed: int = 0,
-        disk_bytes: int = 2 << 30,
+        disk_bytes: int | None = 2 << 30,
         publish: bool = True,
     ) -> None:
         """``publish``: uses the ports of the compose file. Otherwise it chooses free ones."""

@@ -189,7 +189,7 @@ class Forwarder:
             writer.close()
             return
         try:
-            await asyncio.gather(_pipe(reader, upstream_writer), _pipe(upstream_reader, writer))
+            await asyncio.gather(pipe(reader, upstream_writer), pipe(upstream_reader, writer))
         except OSError:
             pass
         finally:
@@ -197,7 +197,8 @@ class Forwarder:
             writer.close()
 
 
-async def _pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copies one direction of a connection until it ends."""
     try:
         while chunk := await reader.read(_CHUNK_BYTES):
             writer.write(chunk)

@@ -1,26 +1,21 @@
-"""``python -m bench.soak``: runs a steady mixed load, and reports what keeps growing.
+"""The soak of a single node, which runs under ``perdure up`` without faults or restarts.
 
-One node runs under ``perdure up``, without restarts. Retention is short, so the stored data reaches
-a steady state within two minutes. Slopes are fitted to the second half of the run, when caches and
-buffers have filled. The exit code is 1 if a request had an unexpected result.
+Retention is short, so the stored data reaches a steady state within two minutes.
 """
 
-import argparse
 import contextlib
 import http.client
 import json
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from statistics import linear_regression
 
-from bench import sandbox
 from bench.footprint import disk_mb, read_usage
 from bench.processes import ROOT, BenchFailed
+from bench.soak.growth import Sample, footprint_columns, report_growth
 from bench.systems.program import Program
 
 _PROGRAM = ROOT / "bench" / "apps" / "soak_app.py"
@@ -28,8 +23,6 @@ _SETTINGS = ("retention.journal=20s", "retention.idempotency=20s")
 _SAMPLE_SECONDS = 5
 _CLIENTS = 64
 _KEYS = 100
-
-Sample = dict[str, float]
 
 
 class Clients:
@@ -88,19 +81,8 @@ class Clients:
         return connection
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=15)
-    parser.add_argument(
-        "--rate", type=float, default=1, help="rounds a second, each of 20 invocations"
-    )
-    options = parser.parse_args()
-    if options.minutes < 0.5:
-        parser.error("--minutes must be at least 0.5")
-    return sandbox.run("bench.soak", partial(_soak, options.minutes, options.rate))
-
-
-def _soak(minutes: float, rate: float, folder: Path) -> int:
+def soak(minutes: float, rate: float, folder: Path) -> int:
+    """Runs the load, prints the report, and returns the exit code."""
     system = Program(folder, _PROGRAM, _SETTINGS)
     try:
         system.launch()
@@ -108,7 +90,7 @@ def _soak(minutes: float, rate: float, folder: Path) -> int:
         samples, errors = _run_load(system, minutes, rate)
     finally:
         system.stop()
-    _report(samples[len(samples) // 2 :])
+    report_growth(samples)
     for error, count in Counter(errors).most_common():
         print(f"FAILED {count} times: {error}")
     return int(bool(errors))
@@ -145,23 +127,6 @@ def _run_load(system: Program, minutes: float, rate: float) -> tuple[list[Sample
 def _sample(system: Program, minute: float) -> Sample:
     sample = {"minute": minute}
     for name, footprint in read_usage(system)._asdict().items():
-        sample[f"{name} MB"] = footprint.memory_mb
-        sample[f"{name} fds"] = footprint.descriptors
-        sample[f"{name} threads"] = footprint.threads
-        sample[f"{name} CPU s"] = footprint.cpu_s
+        sample |= footprint_columns(name, footprint)
     data = system.folder / "data"
     return sample | {"tables MB": disk_mb(data, "*.mdb"), "all disk MB": disk_mb(data)}
-
-
-def _report(samples: list[Sample]) -> None:
-    columns = {name: [sample[name] for sample in samples] for name in samples[0]}
-    minutes = columns.pop("minute")
-    title = f"minutes {minutes[0]:.0f} to {minutes[-1]:.0f}"
-    print(f"\n{title:<20}{'lowest':>10}{'highest':>10}{'slope per hour':>16}")
-    for name, values in columns.items():
-        slope = linear_regression(minutes, values).slope * 60
-        print(f"{name:<20}{min(values):10.1f}{max(values):10.1f}{slope:+16.1f}")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Long runs under a steady load, which show what grows or fails over time."""

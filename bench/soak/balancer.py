@@ -1,0 +1,39 @@
+"""A TCP load balancer for real clients, which works like a Kubernetes Service."""
+
+import asyncio
+import random
+from contextlib import closing, suppress
+
+from tests.namespaces.switch import pipe
+from tests.process.calls import NoResponse, request
+from tests.process.driver import pause
+
+_CHECK_SECONDS = 3.0  # both the interval and the timeout
+
+
+class TcpBalancer:
+    """Forwards each connection to a ready node, where it stays even if the node becomes unready."""
+
+    def __init__(self, ports: list[int]) -> None:
+        self._is_ready = dict.fromkeys(ports, True)
+
+    async def check_readiness(self, done: asyncio.Event) -> None:
+        await asyncio.gather(*(self._follow(port, done) for port in self._is_ready))
+
+    async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # asyncio would log the cancellation at the end of the run as an error.
+        with closing(writer), suppress(OSError, asyncio.CancelledError):
+            if ports := [port for port, is_ready in self._is_ready.items() if is_ready]:
+                port = random.choice(ports)
+                node_reader, node_writer = await asyncio.open_connection("127.0.0.1", port)
+                with closing(node_writer):
+                    await asyncio.gather(pipe(reader, node_writer), pipe(node_reader, writer))
+
+    async def _follow(self, port: int, done: asyncio.Event) -> None:
+        while not done.is_set():
+            try:
+                async with asyncio.timeout(_CHECK_SECONDS):
+                    self._is_ready[port] = (await request(port, "GET", "/ready")).status == 200
+            except (NoResponse, TimeoutError):
+                self._is_ready[port] = False
+            await pause(done, _CHECK_SECONDS)

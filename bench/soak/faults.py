@@ -1,0 +1,65 @@
+"""The schedule of a cluster soak: one fault or deploy at a time, in shuffled rounds."""
+
+import asyncio
+import os
+import random
+import signal
+from collections import Counter
+from pathlib import Path
+
+from tests.chaos.faults import CUT_SECONDS, FAULTS, FaultContext
+from tests.process.driver import pause
+
+from bench.soak.nodes import SoakCluster
+from bench.soak.usage import group_processes
+
+_CALM_SECONDS = 30.0
+_FAULT_SECONDS_MAX = 600.0  # including the recovery
+# These faults spare the first node, because a restart would hide its leaks.
+_RESTARTING = ("kill", "restart", "wiped-disk")
+_DISRUPTING = ("partition", "one-way", "broken-link", "flapping-link", "freeze", "kill-workers")
+_CLUSTER_WIDE = ("loss", "delay", "store-outage", "deploy", "deploy")
+
+
+async def inject_faults(cluster: SoakCluster, folder: Path, done: asyncio.Event) -> Counter[str]:
+    """Injects faults until ``done`` is set, and returns how often each was injected."""
+    faults = FAULTS | {
+        "restart": _restart,
+        "kill-workers": _kill_workers,
+        "store-outage": _cut_store,
+        "deploy": lambda _: cluster.deploy(),
+    }
+    names = [*_RESTARTING, *_DISRUPTING, *_CLUSTER_WIDE]
+    dice, injected, pending = random.Random(cluster.options.seed), Counter[str](), list[str]()
+    while not done.is_set():
+        pending = pending or dice.sample(names, len(names))
+        name = pending.pop()
+        cluster.victim = dice.choice(cluster.nodes[1:] if name in _RESTARTING else cluster.nodes)
+        context = FaultContext(cluster, 0, folder)  # Without time to repeat, it strikes once.
+        context.dice = dice
+        injected[name] += 1
+        cluster.timeline.note(name if name in _CLUSTER_WIDE else f"{name} of {cluster.victim.name}")
+        with cluster.timeline.recording("recovery", name):
+            async with asyncio.timeout(_FAULT_SECONDS_MAX):
+                await faults[name](context)
+                await cluster.wait_healed()
+        await pause(done, _CALM_SECONDS)
+    return injected
+
+
+async def _restart(context: FaultContext) -> None:
+    node = context.run.victim
+    code = await asyncio.to_thread(node.stop, _FAULT_SECONDS_MAX)
+    context.run.timeline.expect(code == 0, f"{node.name} exited with {code} after SIGTERM")
+    node.start()
+
+
+async def _kill_workers(context: FaultContext) -> None:
+    for pid in group_processes(context.run.victim)["workers"]:
+        os.kill(pid, signal.SIGKILL)
+
+
+async def _cut_store(context: FaultContext) -> None:
+    context.machine.isolate(context.run.store.name)
+    await context.wait(*CUT_SECONDS)
+    context.machine.network.heal()
