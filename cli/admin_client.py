@@ -25,6 +25,7 @@ from perdure.cli.output import print_warning
 from perdure.cli.tls_trust import explain_tls
 from perdure.core.errors import NodeUnreachable, UnexpectedAnswer
 from perdure.core.secret import mask_credentials
+from perdure.proto.error_source import find_source, is_proxy_failure
 
 Document = dict[str, object]
 
@@ -156,6 +157,8 @@ class AdminClient:
             NodeUnreachable: The connection failed or timed out.
         """
         status, content = self._exchange("POST", path, body, _TIMEOUT_S)
+        if status >= 300 and is_proxy_failure(status, find_source({}, content)):
+            raise NodeUnreachable(f"a proxy in front of {self.url} responded with status {status}")
         if status >= 300:
             raise _error_of(f"POST {self.url}{path}", status, _decode(content), content)
         return content
@@ -247,6 +250,8 @@ class AdminClient:
             if (found := _WARNING.fullmatch(header)) and found[1] not in self._warned:
                 self._warned.add(found[1])
                 print_warning(found[1])
+        if response.status == http.HTTPStatus.SERVICE_UNAVAILABLE:
+            self.close()  # behind a load balancer, a new connection may reach another node
         return response.status, data
 
     def _connect(self) -> tuple[http.client.HTTPConnection, str]:

@@ -144,7 +144,13 @@ def _await_result(context: CliContext, id: str) -> None:
         print_message(f"  attach:  perdure call --attach {subject}")
         print_message(f"  cancel:  perdure invocations cancel {subject}")
         raise click.exceptions.Exit(INTERRUPTED) from None
-    except AdminApiError as error:
+    except (AdminApiError, NodeUnreachable) as error:
+        # Only the node's own errors have a code. A handler may fail with status 503 too.
+        if isinstance(error, NodeUnreachable) or (
+            error.code and error.status == HTTPStatus.SERVICE_UNAVAILABLE
+        ):
+            print_message(f"To fetch the result, run: perdure call --attach {subject}")
+            raise NodeUnreachable(error.message) from error
         advice = f"perdure invocations describe {subject}"
         print_error(error.message, error.code or str(error.status), advice=advice)
         raise click.exceptions.Exit(FAILED) from None

@@ -12,6 +12,7 @@ from perdure.cli.invocation_watch import poll, wait
 from perdure.cli.options import CliContext
 from perdure.cli.output import plain, print_message, style
 from perdure.core.errors import NodeUnreachable
+from perdure.proto.error_source import Source, is_proxy_failure
 
 # Polling starts quickly, because most calls are short.
 _INTERVAL_S_MIN = 0.02
@@ -36,7 +37,7 @@ def follow(context: CliContext, id: str, flags: str) -> Timeline:
         try:
             progress.update()
         except (NodeUnreachable, AdminApiError) as error:
-            if isinstance(error, AdminApiError) and error.status < HTTPStatus.BAD_GATEWAY:
+            if isinstance(error, AdminApiError) and not _is_transient(error):
                 raise
             progress.show_status(f"waiting for the node: {error.message}")
         else:
@@ -46,6 +47,11 @@ def follow(context: CliContext, id: str, flags: str) -> Timeline:
                 continue
         wait(interval_s)
         interval_s = min(interval_s * 2, _INTERVAL_S_MAX)
+
+
+def _is_transient(error: AdminApiError) -> bool:
+    source: Source = "admin" if error.code else "proxy"
+    return error.status >= HTTPStatus.BAD_GATEWAY or is_proxy_failure(error.status, source)
 
 
 class _Progress:

@@ -402,6 +402,9 @@ METADATA_WATCH_MS = 10_000
 # --- Routing requests to leaders ----------------------------------------------------------------
 # How long a request waits for a leader. Any normal failover completes within this time.
 ROUTE_TIMEOUT_MS = 30_000
+# How long a node that is cut off holds a request before it responds with 503. Clients before 0.9.0
+# make three attempts, which together must outlast a failover.
+CUT_OFF_HOLD_MS = ROUTE_TIMEOUT_MS // 3
 # Timeout of a single request. A leader that is cut off never responds, but its successor does.
 ROUTE_REQUEST_TIMEOUT_MS = 5_000
 # Timeout of a request that waits for an invocation's result. It is repeated as long as necessary.

@@ -10,6 +10,7 @@ from functools import partial
 from urllib.parse import quote, urlsplit
 
 from perdure.core.entropy import SystemEntropy
+from perdure.proto.error_source import find_source, is_proxy_failure
 from perdure.proto.stream_frames import Writer
 from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.runtime.stream_address import local_servers
@@ -94,7 +95,9 @@ class StreamRequests:
                 return True
             elif answer.status == _CONFLICT:
                 reason = ""
-            elif answer.status in _BUSY:
+            elif answer.status in _BUSY or is_proxy_failure(
+                answer.status, find_source(dict(answer.headers), answer.body)
+            ):
                 reason = f"status {answer.status}"
             else:
                 text = answer.body.decode(errors="replace")

@@ -19,6 +19,7 @@ from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UP
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import KeyMaker, is_automatic
+from perdure.proto.error_source import ID_HEADER, find_source, is_proxy_failure
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
@@ -32,6 +33,7 @@ from perdure.sdk.api.server_options import (
 )
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.loop_pools import LoopPools
+from perdure.sdk.client.retries import Retries
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
@@ -65,15 +67,13 @@ if TYPE_CHECKING:
     BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
-_TRIES = 3
-# The share of the timeout for the first attempt. The retry may reach another node.
-_FIRST_SHARE = 1 / 3
-# Returned by a proxy whose server is down, or by a server that is temporarily unavailable.
+# Returned by a server that is temporarily unavailable.
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
 # Rejections that don't reveal whether an earlier attempt was accepted.
 _INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
 _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
+_PAGE_CHARACTERS_MAX = 200  # enough for the title of a proxy's error page
 _ENTROPY = SystemEntropy()
 
 
@@ -110,6 +110,9 @@ class Client:
     Raises:
         ValueError: The URL is invalid, or a certificate or key can't be used.
     """
+
+    # False for the admin API, where a retry would start a slow operation all over again.
+    _can_resume_waits = True
 
     def __init__(
         self,
@@ -519,36 +522,47 @@ class Client:
         wait_s: float | None,
     ) -> WholeResponse:
         """Sends a request until it gets a final response or has no attempts left."""
-        share, has_timed_out = _FIRST_SHARE if may_repeat else 1, False
+        clock, is_wait = SystemClock(), wait_s != 0 and self._can_resume_waits
+        retries = Retries(clock.monotonic(), self._timeout_s, may_repeat, is_wait)
         may_have_arrived = False
-        for tries in range(1, _TRIES + 1):
+        while True:
             timeout_s = None
-            if self._timeout_s is not None and wait_s is not None:
+            if retries.timeout_s is not None and wait_s is not None:
                 upload_s = len(body) / CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
-                timeout_s = self._timeout_s * share + wait_s + upload_s
+                timeout_s = retries.timeout_s + wait_s + upload_s
             response = await self._exchange(method, self._base + path, headers, body, timeout_s)
-            if may_have_arrived:
-                _check_conclusive(response)
-            may_have_arrived = may_have_arrived or (method == "PUT" and not _is_unused(response))
-            if isinstance(response, StreamFailure) and response.kind == "timeout":
-                if has_timed_out or not may_repeat or tries == _TRIES:
-                    raise Unreachable(
-                        f"the server at {self._origin.authority.decode()} didn't respond within "
-                        f"the timeout of {self._timeout_s:g} s"
-                    )
-                share, has_timed_out = 1 - share, True
-                continue
-            if isinstance(response, StreamFailure) and self._origin.scheme == "https":
-                from perdure.sdk.client.tls import explain_failure  # rarely needed
-
-                response = explain_failure(response, self._tls)
+            if isinstance(response, StreamFailure):
+                response = self._explain(response)
+            elif may_have_arrived:
+                if method != "GET" or wait_s is None:
+                    _check_conclusive(response)
+                if is_wait and method == "POST" and (run := _find_own_run(headers, response)):
+                    method, path, body = "GET", f"/restate/invocation/{run}/attach", b""
+                    headers = [each for each in headers if not each[0].startswith(b"content-")]
+                    continue
             try:
-                return _checked(response, self.payloads)
+                return _checked(response, method, self.payloads)
             except Unreachable:
-                if tries == _TRIES or not (may_repeat or _is_unused(response)):
+                may_have_arrived = may_have_arrived or not _is_unused(response)
+                pause_s = retries.on_failure(response, clock.monotonic())
+                if pause_s is None or (may_have_arrived and not may_repeat):
                     raise
-                await self._pause(0.2 * tries)
-        raise AssertionError("the last try returns or raises")
+            if pause_s:
+                await self._pause(pause_s)
+
+    def _explain(self, failure: StreamFailure) -> StreamFailure:
+        """Rewrites a failure's message in terms of the client's options."""
+        if failure.kind == "timeout" and self._timeout_s is not None:
+            return StreamFailure(
+                "timeout",
+                f"the server at {self._origin.authority.decode()} didn't respond within the "
+                f"timeout of {self._timeout_s:g} s",
+            )
+        if self._origin.scheme == "https":
+            from perdure.sdk.client.tls import explain_failure  # rarely needed
+
+            return explain_failure(failure, self._tls)
+        return failure
 
     def _encode_headers(self, headers: Mapping[str, str], body: bytes) -> Headers:
         fields = {**self._headers, **headers}
@@ -612,6 +626,7 @@ class Client:
             self._admin_url, token=self._token, timeout=self._timeout_s, http=self._http
         )
         admin._tls, admin._pools = self._tls, self._pools
+        admin._can_resume_waits = False
         return admin
 
     def _make_key(self, service: str) -> str:
@@ -801,33 +816,52 @@ def _is_unused(response: WholeResponse | StreamFailure) -> bool:
     if isinstance(response, StreamFailure):
         return response.kind in ("connect", "refused")
     headers = dict(response.headers)
-    return headers.get(_ERROR_SOURCE) == b"ingress" and b"x-restate-id" not in headers
+    return headers.get(_ERROR_SOURCE) == b"ingress" and ID_HEADER not in headers
 
 
-def _check_conclusive(response: WholeResponse | StreamFailure) -> None:
-    """Raises ``Unreachable`` if a signal's retry was rejected before its key was checked.
+def _check_conclusive(response: WholeResponse) -> None:
+    """Raises ``Unreachable`` if a retry was rejected before its idempotency key was checked.
 
-    An earlier attempt may have been delivered, so the caller mustn't conclude that it wasn't.
+    An earlier attempt may have been accepted, so the caller mustn't conclude that it wasn't.
     """
-    if isinstance(response, WholeResponse) and response.status in _INCONCLUSIVE:
+    if response.status not in _INCONCLUSIVE:
+        return
+    source = find_source(dict(response.headers), response.body)
+    if source == "ingress" or (source == "proxy" and response.status != 429):  # 429 is retried
         reason = _failure_in(response.status, response.body).message
         raise Unreachable(f"the request may have arrived, but its retry was rejected: {reason}")
 
 
-def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> WholeResponse:
+def _find_own_run(request_headers: Headers, response: WholeResponse) -> str:
+    """Returns the ID of the run that a workflow's retried call conflicts with, or "" if none.
+
+    Such a call has no idempotency key, so the server can't tell that it is a retry.
+    """
+    if response.status != 409 or b"idempotency-key" in dict(request_headers):
+        return ""
+    return quote(dict(response.headers).get(ID_HEADER, b""), safe="")
+
+
+def _checked(
+    response: WholeResponse | StreamFailure, method: str, payloads: Payloads
+) -> WholeResponse:
     """Returns a successful response unchanged, or raises the exception for a failed one."""
     if isinstance(response, StreamFailure):
         raise Unreachable(response.message)
-    source = dict(response.headers).get(_ERROR_SOURCE)
-    if response.status < 300 and source is None:
+    status, headers = response.status, dict(response.headers)
+    if status < 300 and _ERROR_SOURCE not in headers:
         return response
-    failure = _failure_in(response.status, response.body)
-    if response.status in _UNAVAILABLE and source != b"invocation":
+    source, failure = find_source(headers, response.body), _failure_in(status, response.body)
+    # If a proxy doesn't implement PUT, signals fall back to POST.
+    if is_proxy_failure(status, source) and (method, status) != ("PUT", 501):
+        page = " ".join(failure.message.split())[:_PAGE_CHARACTERS_MAX] if response.body else ""
+        problem = f"the outcome is unknown, because a proxy responded with status {status}"
+        raise Unreachable(f"{problem}: {page}" if page else problem)
+    if status in _UNAVAILABLE and source != "invocation":
         raise Unreachable(failure.message)
-    if b'"restate_code":"REQ0018"' in response.body and source != b"invocation":
-        invocation_id = dict(response.headers).get(b"x-restate-id", b"").decode()
-        raise InvocationPaused(failure.message, invocation_id)
-    if response.status in _REFUSED and source != b"invocation":
+    if b'"restate_code":"REQ0018"' in response.body and source != "invocation":
+        raise InvocationPaused(failure.message, headers.get(ID_HEADER, b"").decode())
+    if status in _REFUSED and source != "invocation":
         raise AccessRefused(failure.message, code=failure.code)
     raise payloads.decode_error(failure)
 

@@ -13,6 +13,7 @@ from tests.sdk.connected_processes import Server
 from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.cli import exit_codes
+from perdure.cli.admin_client import AdminClient
 
 pytestmark = pytest.mark.slow
 
@@ -115,6 +116,27 @@ def test_steps_and_terminal_errors_go_to_stderr(perdure):
     done = perdure("call Shop/buy item=a card=stolen")
     assert (done.code, done.out) == (exit_codes.FAILED, "")
     assert "✗ Step charge" in done.err and "[402] card declined" in done.err
+
+
+@pytest.mark.parametrize("status", [429, 500, 524])
+@pytest.mark.parametrize(
+    ("path", "code", "advice"),
+    [
+        ("/send", exit_codes.UNREACHABLE, "--idempotency-key"),
+        ("/perdure/invocations/", 0, "waiting for the node"),
+        ("/output", exit_codes.UNREACHABLE, "--attach"),
+    ],
+)
+def test_proxy_error_is_not_a_failed_call(perdure, monkeypatch, status, path, code, advice):
+    exchange, errors = AdminClient._exchange, [(status, b"<h1>Error</h1>")]
+
+    def through_proxy(client, method, target, *rest):
+        response = exchange(client, method, target, *rest)
+        return errors.pop() if errors and path in target else response
+
+    monkeypatch.setattr(AdminClient, "_exchange", through_proxy)
+    done = perdure("call Shop/buy item=a card=1")
+    assert done.code == code and advice in done.err
 
 
 def test_missing_result_is_reported(perdure):

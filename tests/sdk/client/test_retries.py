@@ -1,0 +1,140 @@
+"""How long a client retries behind proxies and load balancers, in virtual time."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from perdure import Client, Service, SyncClient, TerminalError, Unreachable, Workflow, handler
+from perdure.proto.error_source import CUT_OFF_HEADER
+from perdure.sdk.client import async_client
+from perdure.sdk.client.sync_client import InlineRunner
+from perdure.web.buffered_response import WholeResponse, timed_out
+from perdure.web.request_stream import StreamFailure
+
+shop = Service("Shop", elsewhere=True)
+ID = (b"x-restate-id", b"inv_1")
+INGRESS = (b"x-restate-error-source", b"ingress")
+CUT_OFF = WholeResponse(503, [INGRESS, ID, CUT_OFF_HEADER], b"")
+RESULT = WholeResponse(200, [(b"stream-next-offset", b"1"), (b"stream-closed", b"true")], b"[7]")
+REFUSED = StreamFailure("connect", "connection refused")
+
+
+@shop.handler
+async def count() -> list[int]: ...
+
+
+class Count(Workflow):
+    @handler
+    async def run(self) -> list[int]: ...
+
+
+class ScriptedClient(Client):
+    """Gets each response after its delay in seconds, and the last one repeatedly."""
+
+    def __init__(self, script):
+        super().__init__()
+        self.script, self.seconds, self.requests = [*script], 0, []
+        self.sync = SyncClient(client=self, runner=InlineRunner())
+
+    async def _exchange(self, method, target, headers, body, timeout_s):
+        self.requests.append((target, dict(headers).get(b"idempotency-key")))
+        delay, response = self.script.pop(0) if len(self.script) > 1 else self.script[0]
+        if timeout_s is not None and timeout_s < delay:
+            delay, response = timeout_s, timed_out(timeout_s)
+        self.seconds += delay
+        return response
+
+    async def _pause(self, seconds):
+        self.seconds += seconds
+
+
+@pytest.fixture
+def scripted(monkeypatch):
+    def connect(*script):
+        client = ScriptedClient(script)
+        clock = SimpleNamespace(monotonic=lambda: client.seconds, now_ms=lambda: 0)
+        monkeypatch.setattr(async_client, "SystemClock", lambda: clock)
+        return client
+
+    return connect
+
+
+def page(status, body=b"<h1>Error</h1>"):
+    return WholeResponse(status, [], body)
+
+
+@pytest.mark.parametrize("status", [408, 429, 500, 520, 524])
+@pytest.mark.parametrize("body", [b"\xff", b"[]", b'{"code": 500, "message": "Gateway error"}'])
+def test_proxy_error_leaves_the_outcome_unknown(scripted, status, body):
+    client = scripted((0, page(status, body)))
+    with pytest.raises(Unreachable, match=f"status {status}"):
+        client.sync.call(count)
+    assert client.requests == client.requests[:1] * 3
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        WholeResponse(429, [INGRESS], b""),
+        WholeResponse(504, [ID], b'{"message": "no"}'),
+        page(503, b'{"message": "no", "source": "invocation"}'),
+        page(500, b'{"message": "no", "restate_code": null}'),
+    ],
+)
+def test_server_error_is_final(scripted, response):
+    with pytest.raises(TerminalError):
+        scripted((0, response), (0, RESULT)).sync.call(count)
+
+
+@pytest.mark.parametrize("failure", [page(504), page(502), StreamFailure("lost", "closed")])
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda client: client.call(count),
+        lambda client: client.invocation(count, "inv_1").result(),
+        lambda client: [*client.invocation(count, "inv_1").stream()],
+    ],
+)
+def test_wait_survives_any_number_of_read_timeouts(scripted, failure, wait):
+    client = scripted(*[(10, failure), (0, REFUSED)] * 50, (1, RESULT))
+    assert wait(client.sync) == [7]
+    assert len({*client.requests}) == 1
+
+
+@pytest.mark.parametrize(("verb", "status"), [("send", 504), ("call", 502)])
+def test_other_slow_failures_get_three_attempts(scripted, verb, status):
+    with pytest.raises(Unreachable):
+        getattr(scripted(*[(3, page(status))] * 3, (0, RESULT)).sync, verb)(count)
+
+
+@pytest.mark.parametrize("later", [(10, CUT_OFF), (0, REFUSED), (0, page(503))])
+@pytest.mark.parametrize(("verb", "least", "most"), [("call", 89, 100), ("send", 34, 35.1)])
+def test_outage_is_retried_until_a_deadline(scripted, later, verb, least, most):
+    client = scripted((10, CUT_OFF), later)
+    with pytest.raises(Unreachable):
+        getattr(client.sync, verb)(count)
+    assert least <= client.seconds <= most
+
+
+def test_each_outage_of_a_long_wait_has_its_own_deadline(scripted):
+    assert scripted(*[(3600, CUT_OFF), (10, CUT_OFF)] * 5, (0, RESULT)).sync.call(count) == [7]
+
+
+@pytest.mark.parametrize("failure", [CUT_OFF, page(524)])
+def test_cancellation_that_may_have_arrived_is_not_repeated(scripted, failure):
+    with pytest.raises(Unreachable):
+        scripted((10, failure), (0, RESULT)).sync.invocation(count, "inv_1").cancel()
+
+
+def test_rejected_retry_is_not_the_failure_of_the_call(scripted):
+    with pytest.raises(Unreachable, match="may have arrived"):
+        scripted((60, page(504)), (0, WholeResponse(429, [INGRESS], b""))).sync.call(count)
+
+
+def test_retried_workflow_call_attaches_to_its_run(scripted):
+    conflict = WholeResponse(409, [ID], b"")
+    client = scripted((60, page(504)), (0, conflict), (60, page(504)), (0, RESULT))
+    assert client.sync.call(Count("a").run) == [7]
+    assert client.requests[2:] == [("/restate/invocation/inv_1/attach", None)] * 2
+    with pytest.raises(TerminalError):
+        scripted((0, REFUSED), (0, conflict), (0, RESULT)).sync.call(Count("a").run)
