@@ -21,6 +21,8 @@ ORIGINS_LOGGED_MAX = 16
 _ORIGIN_CHARACTERS_MAX = 200
 _PROXY_PREFIXES = (b"forwarded", b"via", b"x-forwarded-", b"x-real-ip")
 _ALLOW = "to allow all websites, set `ingress.cors = true`"
+_FORWARD = "if the request came through your reverse proxy, have it add `X-Forwarded-For`"
+_ADVICE = f"{_FORWARD}. Otherwise, serve the page from localhost or, {_ALLOW}"
 _PROTECT = f"require API keys with `perdure auth close ingress`. Alternatively, {_ALLOW}"
 
 
@@ -44,10 +46,10 @@ class CrossSiteGuard:
                 log.warning("ingress.cross_site.allowed", origin=origin, advice=_PROTECT)
             return None
         if self._is_first(origin):
-            log.warning("ingress.cross_site.refused", origin=origin, advice=_ALLOW)
+            log.warning("ingress.cross_site.refused", origin=origin, advice=_ADVICE)
         return CrossSiteRequest(
             "this ingress is local and requires no API key, so it rejects requests from other "
-            f"websites: serve the page from localhost. Alternatively, {_ALLOW}"
+            f"websites: {_ADVICE}"
         )
 
     def _is_first(self, origin: str) -> bool:
