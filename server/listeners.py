@@ -5,7 +5,7 @@ The admin API is also served on a Unix socket, for commands run on the same mach
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # Imported when the first port opens, since an embedded node 
     from perdure.server.admin_socket import AdminSocket
     from perdure.web.prebound_socket import HeldPort
     from perdure.web.server import HttpServer
+    from perdure.web.server_connection import ServerConnection
     from perdure.web.tls import ServerTls
     from perdure.web.tls_files import CurrentContext
 
@@ -97,6 +98,10 @@ class HttpListeners:
     def ingress_url(self) -> str:
         """Returns the ingress URL, or an empty string if the ingress isn't listening yet."""
         return self.urls.get(Listener.INGRESS, "")
+
+    def connections(self, name: Listener) -> "Collection[ServerConnection]":
+        """Returns a live view of a listener's connections, which is empty if it has no port."""
+        return next((each.server.connections for each in self._open if each.name is name), ())
 
     async def hold(self, name: Listener, address: Address) -> None:
         """Binds a port early, so that connections queue up until ``open`` is called.

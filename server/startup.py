@@ -36,6 +36,7 @@ from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimePorts
+from perdure.node.runtime.modes import as_cluster
 from perdure.node.runtime.options import runtime_options
 from perdure.node.runtime.scrubber import Scrubber
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
@@ -664,6 +665,10 @@ class Startup:
         url = await self._listeners.open(
             Listener.INGRESS, lambda: ingress, config.bind_address, config.advertised_address
         )
+        if (cluster := as_cluster(runtime)) is not None:
+            watch, plane, clock = ingress.cut_off, cluster.plane, runtime.clock
+            watch.connections = self._listeners.connections(Listener.INGRESS)
+            plane.gossiper.on_tick(lambda: watch.tick(plane.contact.is_cut_off, clock.monotonic()))
         return ingress, url
 
     async def _open_audit_log(self, registers: Registers) -> "AuditLog | None":

@@ -49,6 +49,7 @@ from perdure.node.ingress import responses
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.bulk_sends import PendingBulkSend, parse_inputs
 from perdure.node.ingress.cross_site import CrossSiteGuard
+from perdure.node.ingress.cut_off import CutOffWatch
 from perdure.node.ingress.fetch_routes import FetchRoutes, is_permitted
 from perdure.node.ingress.invocation_targets import is_workflow_key, parse_target
 from perdure.node.ingress.invoke_request import make_invoke
@@ -149,7 +150,7 @@ class IngressApplication:
         self._options = options
         self._gate = gate
         self._recorded = recorded
-        self._pending: set[Pending] = set()
+        self._pending: dict[Pending, None] = {}  # ordered, so that simulations are repeatable
         self._stats = RequestStats()
         self._known_calls = KnownCalls()
         self._tracer = tracer
@@ -175,6 +176,7 @@ class IngressApplication:
                 self._respond_to_stream,
                 self._begin_events,
             )
+        self.cut_off = CutOffWatch(self._pending, self.streams)
 
     # --- Called by the HTTP server --------------------------------------------------------------
 
@@ -291,7 +293,7 @@ class IngressApplication:
         return self._gateway.wait(invocation, callback)
 
     def on_closed(self, pending: Pending, response: Response | None, is_invocation: bool) -> None:
-        self._pending.discard(pending)
+        self._pending.pop(pending, None)
         self._gate.throttle.end(pending.exchange.caller)
         if not self._pending:
             self._idle.set()
@@ -551,7 +553,7 @@ class IngressApplication:
                 pending.reject(
                     NotFound("there is no such awakeable, or its invocation has completed")
                 )
-            else:
+            elif not pending.is_refused:
                 self._propose(command, invocation, pending, pending.on_applied)
 
         if exchange.caller.may(Permission.COMPLETE):
@@ -566,6 +568,8 @@ class IngressApplication:
         pending: Pending,
         on_applied: Callable[[Outcome], None],
     ) -> None:
+        if pending.id is None:  # an error that carries the ID means that the outcome is unknown
+            pending.id = invocation
         try:
             self._gateway.propose(
                 command,
@@ -590,7 +594,7 @@ class IngressApplication:
     def _track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
         self._gate.throttle.begin(exchange.caller)
         pending = kind(self, exchange, self._clock.monotonic(), service, kind_name)
-        self._pending.add(pending)
+        self._pending[pending] = None
         exchange.body = b""  # already parsed, and the request may wait for a long time
         self._idle.clear()
         return pending
@@ -620,6 +624,8 @@ class IngressApplication:
     def _respond_to_stream(self, exchange: Exchange, response: Response) -> None:
         self._stats.count(status_of(response.status, False))
         headers = response.headers
+        if response.status == 503:
+            headers += self.cut_off.on_unavailable(exchange)
         if self._options.cors:
             headers += responses.cors_headers(exchange.header(b"origin"), EXPOSED)
         exchange.respond(response.status, headers, response.body)
@@ -633,6 +639,8 @@ class IngressApplication:
 
     def _respond(self, exchange: Exchange, response: Response) -> None:
         headers = response.headers
+        if response.status == 503:
+            headers += self.cut_off.on_unavailable(exchange)
         if self._options.cors:
             headers += responses.cors_headers(exchange.header(b"origin"))
         exchange.respond(response.status, headers, response.body)

@@ -97,7 +97,7 @@ class _SingleSend(Exchange):
 class PendingBulkSend(Pending):
     """A bulk send that stays pending until every input has a response."""
 
-    __slots__ = ("_bodies", "_remaining", "_template", "_trace", "_unavailable")
+    __slots__ = ("_bodies", "_remaining", "_sends", "_template", "_trace", "_unavailable")
 
     def submit(
         self,
@@ -114,6 +114,7 @@ class PendingBulkSend(Pending):
         # The extra count holds back the response until the loop below has finished.
         self._bodies, self._remaining = [b""] * len(inputs), len(inputs) + 1
         self._trace, self._unavailable = trace, b""
+        self._sends: list[Pending] = []
         self._template: tuple[object, Invoke, pb.InputCommandMessage] | None = None
         request = self.exchange
         headers = [each for each in request.headers if each[0] not in _BODY_HEADERS]
@@ -165,7 +166,14 @@ class PendingBulkSend(Pending):
 
     def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
         """Creates a pending request for one input. This bulk send collects the response."""
-        return kind(self, exchange, self.started, service, kind_name)
+        pending = kind(self, exchange, self.started, service, kind_name)
+        self._sends.append(pending)
+        return pending
+
+    def reject(self, error: PerdureError) -> None:
+        """Responds with an error, and the ID of the first input that may have been accepted."""
+        self.id = next((each.id for each in self._sends if each.id is not None), None)
+        super().reject(error)
 
     def wait(
         self, invocation: InvocationId, callback: Callable[[Result | PerdureError], None]
@@ -191,5 +199,6 @@ class PendingBulkSend(Pending):
     def _count_down(self) -> None:
         self._remaining -= 1
         if not self._remaining:
+            self._sends.clear()  # breaks the reference cycles
             body = b"[" + b",".join(self._bodies) + b"]"
             self.respond(Response(200, [(_TYPE, JSON.encode())], body))

@@ -98,6 +98,8 @@ class InvocationChanges:
         pending = self._begin(exchange)
 
         def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
+            if pending.is_refused:
+                return
             rejection = find_rejection(change, invocation, exchange.caller)
             # A completed invocation may have received this very signal, which its partition knows.
             may_be_duplicate = isinstance(change.command, SignalOnce)
@@ -106,8 +108,6 @@ class InvocationChanges:
                 return
             if isinstance(change.command, Cancel):
                 self._note_cancel(exchange, change.id)
-            # An error that carries the ID means that the outcome is unknown.
-            pending.id = change.id
             self._propose(
                 change.command, change.id, pending, partial(_respond, change, pending, rejection)
             )

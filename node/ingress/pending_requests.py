@@ -60,6 +60,7 @@ class Pending:
         "id",
         "is_closed",
         "is_new",
+        "is_refused",
         "kind",
         "service",
         "started",
@@ -79,6 +80,8 @@ class Pending:
         self.kind = kind
         self.id: InvocationId | None = None
         self.is_closed = False
+        # True once the client has been told that nothing was accepted, which must then stay true.
+        self.is_refused = False
         self.is_new = False  # True if this request started the invocation.
         # True if the call has labels, a deadline or a unique key, which the response confirms.
         self.has_options = False
@@ -96,6 +99,7 @@ class Pending:
     def reject(self, error: PerdureError) -> None:
         """Responds with an error that comes from the server rather than the handler."""
         id_text = format_invocation_id(self.id) if self.id is not None else None
+        self.is_refused = id_text is None
         self._close(responses.rejection(error, id_text), False)
 
     def reject_to_queue(self, outcome: Rejected) -> None:
@@ -162,6 +166,10 @@ class PendingCall(Pending):
         self.id = invocation
         self._target = target
         self._rules = rules
+
+    @property
+    def starts_workflow(self) -> bool:
+        return self._target.kind == HandlerKind.WORKFLOW_RUN
 
     def on_applied(self, outcome: Outcome) -> None:
         """Answers the call if possible, and otherwise starts waiting for the result.

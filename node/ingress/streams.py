@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 import msgspec
 
@@ -169,6 +170,8 @@ class StreamEndpoint:
         assert owner is not None
 
         def on_found(invocation: FoundInvocation | PerdureError | None) -> None:
+            if exchange.is_finished:
+                return
             try:
                 if isinstance(invocation, PerdureError):
                     raise invocation
@@ -383,10 +386,23 @@ class StreamEndpoint:
 
     def reject(self, exchange: Exchange, error: PerdureError) -> None:
         """Sends an error response. A ``TooManyRequests`` error gets a ``Retry-After`` header."""
-        response = rejection(error)
+        # A write may still take effect. It has no invocation, so its path stands in for the ID.
+        is_unknown = error.http_status == 503 and exchange.method not in ("GET", "HEAD")
+        path = exchange.target.partition("?")[0]
+        response = rejection(error, quote(path, safe="/%") if is_unknown else None)
         if isinstance(error, TooManyRequests):
             response.headers.append((b"retry-after", b"1"))
         self._respond(exchange, responses.add_browser_headers(response))
+
+    def abandon(self, exchange: Exchange, error: PerdureError) -> None:
+        """Stops serving a request. An event stream ends, and any other request gets ``error``."""
+        clean_up = exchange.on_disconnect
+        if exchange.is_started:
+            exchange.end()
+        else:
+            self.reject(exchange, error)
+        if clean_up is not None:
+            clean_up()
 
     def drain(self) -> None:
         """Ends all pending reads so that clients try another node.
