@@ -120,6 +120,7 @@ class ChaosRun(CrashRun, ClusterView):
         return response
 
     def close(self) -> None:
+        self.balancer.close()
         self.machine.close()
         super().close()
 

@@ -1,4 +1,4 @@
-"""A minimal HTTP/1.1 client for tests that kill servers: one connection per request, no retries.
+"""A minimal HTTP/1.1 client for tests that kill servers. It never retries.
 
 It is written separately, so that tests don't depend on the product's own HTTP code.
 """
@@ -7,6 +7,7 @@ import asyncio
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
@@ -31,6 +32,39 @@ class Response:
         return json.loads(self.body)
 
 
+class KeptConnection:
+    """A keep-alive connection, which its first request opens."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.request_count = 0
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return self._streams is not None and not self._streams[0].at_eof()
+
+    async def exchange(self, head: h11.Request, body: bytes) -> Response:
+        self.request_count += 1
+        try:
+            self._streams = self._streams or await asyncio.open_connection("127.0.0.1", self.port)
+            response = await _exchange(*self._streams, head, body)
+        except (OSError, h11.RemoteProtocolError) as error:
+            raise NoResponse(f"{head.target.decode()}: {error}") from error
+        if response.headers.get("connection") == "close":
+            self.close()
+        return response
+
+    def close(self) -> None:
+        if self._streams is not None:
+            self._streams[1].close()
+            self._streams = None
+
+
+# Unless this is set, each request has a connection of its own.
+kept_connection: ContextVar[KeptConnection | None] = ContextVar("kept_connection", default=None)
+
+
 async def request(
     port: int,
     method: str,
@@ -43,6 +77,9 @@ async def request(
     Raises:
         NoResponse: connecting, sending or reading failed.
     """
+    if (kept := kept_connection.get()) is not None and kept.port == port:
+        headers = {"connection": "keep-alive", **(headers or {})}
+        return await kept.exchange(_head(port, method, path, body, headers), body)
     try:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
     except OSError as error:
