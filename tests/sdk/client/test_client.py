@@ -1,17 +1,20 @@
 """How clients read the responses of servers, and of proxies in front of them."""
 
+import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
+from types import SimpleNamespace
 
 import pytest
 from opentelemetry import trace
 
 from perdure import AccessRefused, Service, SyncClient, TerminalError, Unreachable
 from perdure.core.hashing import SERVICE_BUCKETS, hash_parts
+from perdure.sdk.api.stream_requests import StreamRequests
 
 shop = Service("Shop", elsewhere=True)
 BY_HANDLER = {"x-restate-error-source": "invocation"}
@@ -190,3 +193,14 @@ def test_client_works_without_unix_modules(proxy):
     command = [sys.executable, "-c", _WITHOUT_UNIX, f"http://127.0.0.1:{proxy.server_port}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert (done.stdout, done.stderr) == ("7\n", "")
+
+
+def test_publishing_to_a_stream_is_retried_after_a_proxy_error(proxy: Proxy) -> None:
+    async def publish() -> bool:
+        writer = SimpleNamespace(stream="", tries=0, id="a", piece=0)
+        url = f"http://127.0.0.1:{proxy.server_port}/stream"
+        with closing(StreamRequests(writer, lambda: url)) as requests:
+            return await requests.append(0, b"1", lambda: False)
+
+    proxy.answers = [(524, {}, b""), (408, {}, b""), (200, {}, b"")]
+    assert asyncio.run(publish())
