@@ -39,16 +39,20 @@ class CutOffWatch:
         self.connections: Collection[ServerConnection] = ()
         self._pending = pending
         self._streams = streams
-        self._is_cut_off = False
+        self._cut_off_at: float | None = None
         # When each open request was first seen during this outage.
         self._held_since: dict[Exchange, float] = {}
 
     def tick(self, is_cut_off: bool, now: float) -> None:
         """Checks the open requests. Call this several times a second, with the monotonic time."""
-        self._is_cut_off = is_cut_off
         if not is_cut_off:
+            self._cut_off_at = None
             self._held_since.clear()
             return
+        if self._cut_off_at is None:
+            self._cut_off_at = now
+        if now - self._cut_off_at >= CUT_OFF_HOLD_MS / 1000:
+            self._close_idle()
         requests: dict[Exchange, Pending | None] = {each.exchange: each for each in self._pending}
         for connection in self.connections:
             for exchange in connection.exchanges.values():
@@ -59,8 +63,6 @@ class CutOffWatch:
                 self._close_after(exchange)  # with HTTP/2, further requests go elsewhere at once
         self._held_since = since = {each: self._held_since.get(each, now) for each in requests}
         expired = [each for each in requests if now - since[each] >= _hold_s(requests[each])]
-        if expired:
-            self._close_idle()
         for exchange in expired:
             if (pending := requests[exchange]) is not None:
                 pending.reject(PartitionUnavailable(_MESSAGE))
@@ -69,7 +71,7 @@ class CutOffWatch:
 
     def on_unavailable(self, exchange: Exchange) -> Headers:
         """Prepares for a response with status 503, and returns the headers to add to it."""
-        if not self._is_cut_off:
+        if self._cut_off_at is None:
             return []
         self._close_after(exchange)
         return [CUT_OFF_HEADER]
@@ -79,7 +81,10 @@ class CutOffWatch:
             cast("ServerConnection", connection).drain()
 
     def _close_idle(self) -> None:
-        """Keeps retries from using the other connections in their clients' pools."""
+        """Keeps retries from using the other connections in their clients' pools.
+
+        The request that is being retried may have been held by another engine process.
+        """
         idle_since = asyncio.get_running_loop().time() - _IDLE_S_MIN
         for connection in [each for each in self.connections if not each.exchanges]:
             connection.drain(idle_since)

@@ -62,6 +62,16 @@ def test_write_fails_with_an_id_and_all_connections_close(
     runner.run(scenario())
 
 
+def test_idle_connections_close_although_no_request_is_held(runner, harness, client):
+    async def scenario():
+        await client.get("/ready")
+        for now in (0, 10):
+            harness.ingress.cut_off.tick(True, now)
+        await harness.wait_until(lambda: not harness.server.connections)
+
+    runner.run(scenario())
+
+
 def test_cancellation_that_failed_without_an_id_never_takes_effect(
     runner, harness, client, monkeypatch
 ):
