@@ -1,6 +1,8 @@
 # Three nodes, an S3-compatible store for their snapshots, and a sample service. Run this in the deploy folder:
 #   openssl rand -base64 32 > cluster.secret
+#   chmod 644 cluster.secret
 #   docker compose up --build --wait
+# shop/compose.yaml extends these nodes to run the README's shop.py.
 # To run your own program on the nodes, build an image that contains it (see README.md), use that image below instead of
 # `perdure`, and set `command: server /app/shop.py`. The sample service listens on its own address, like services
 # written with other SDKs, so you have to register it:

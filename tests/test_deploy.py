@@ -1,5 +1,6 @@
 """Checks the image, the compose file and the dashboard in ``deploy/``."""
 
+import ast
 import os
 import re
 import socket
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
+from tests.containers.recipe import read_recipe
 from tests.namespaces.compose import read_image
 from tests.support.container_image import DEPLOY, PORTS, config_of
 from tools.repository import PACKAGES, ROOT
@@ -94,6 +96,26 @@ def test_composed_nodes_form_one_cluster() -> None:
     assert all(config.cluster.bind_address.listen_host == "" for config in configs)
     urls = [config.ingress.advertised_address for config in configs]
     assert urls == [f"http://{name}:8080/" for name in nodes]  # services get it for streams
+
+
+def test_composed_nodes_keep_the_program_of_their_image() -> None:
+    """A command or a mount would replace the program of a user who has built their own image."""
+    for name, item in composed_services().items():
+        if name.startswith("node-"):
+            assert "command" not in item
+            assert item["volumes"] == [f"{name}:/var/lib/perdure"]
+
+
+def test_compose_recipe_runs_the_shop_of_the_readme() -> None:
+    folder = ROOT / read_recipe().folder
+    # The base loader accepts Compose's own tags.
+    program = yaml.load((folder / "compose.yaml").read_text(), yaml.BaseLoader)["x-program"]
+    source, target, _ = program["volumes"][0].split(":")
+    file = folder / source / Path(program["command"].split()[-1]).relative_to(target)
+    mounted = ast.parse(file.read_text())
+    del mounted.body[0]  # the docstring
+    shown = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
+    assert ast.unparse(mounted) == ast.unparse(ast.parse(shown))
 
 
 def test_composed_nodes_can_run_several_engine_processes(tmp_path: Path) -> None:

@@ -1,16 +1,18 @@
-"""Runs deploy/compose.yaml under calls: a death, an upgrade, changes of nodes, a restore."""
+"""Runs deploy/compose.yaml under load (a crash, an upgrade, a restore), then the README's shop."""
 
 import json
 import re
 import secrets
+import shlex
 import shutil
 from pathlib import Path
 
 import yaml
-from tests.conformance.http_client import Admin, CallOptions, Ingress
+from tests.conformance.http_client import Admin, CallOptions, HttpClient, Ingress
 from tests.containers.calls import Address, Calls
-from tests.containers.engine import Engine
+from tests.containers.engine import DOCKER, Engine
 from tests.containers.lab import output, preparing, run, say
+from tests.containers.recipe import read_recipe
 from tests.support.polling import wait_for
 from tools.repository import ROOT
 
@@ -55,11 +57,21 @@ class Stack:
             self.run("stop", "--timeout", "120", *services)
             run(self.engine.client, "rm", *found)
 
+    def erase(self, *services: str) -> None:
+        """Kills containers, and removes them with their volumes."""
+        if found := self._find(*services):
+            run(self.engine.client, "rm", "--force", *found)
+        run(self.engine.client, "volume", "rm", *(f"{_PROJECT}_{name}" for name in services))
+
     def clear(self) -> None:
         """Removes all containers and volumes."""
         if found := self._find():
             run(self.engine.client, "rm", "--force", *found)
         self.run("down", "--volumes")
+        # Not every file declares the fourth node's volume.
+        volumes = run(self.engine.client, "volume", "ls", "--quiet").split()
+        if f"{_PROJECT}_node-4" in volumes:
+            self.erase("node-4")
 
     def wait_well(self) -> None:
         self.find_addresses()
@@ -120,7 +132,8 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
     """Does with the compose file what the manual describes, and checks the calls meanwhile."""
     with preparing():  # it was built before, and a checkout may lack it
         former = engine.build_release("perdure:previous", previous) / "deploy" / "compose.yaml"
-    engine.build("perdure:present")
+    checkout = _copy_checkout(folder / "checkout")
+    engine.build("perdure:present", checkout)
     run(engine.client, "tag", "perdure:previous", "perdure")
     secret, is_new = _FILE.with_name("cluster.secret"), False
     if not secret.exists():
@@ -132,14 +145,13 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
         stack.clear()
         say(f"starting the release of commit {previous}")
         stack.start()
-        registered = Admin("http://127.0.0.1:9071").register("http://greeter:9080")
-        assert registered.status == 201, registered
+        _register_greeter()
         _kill(stack)
         stack = _upgrade(stack)
         _replace_volume(stack)
-        stack = _add_node(stack, folder)
-        _remove_node(stack)
         _restore(stack, folder)
+        stack = _follow_readme(stack, checkout) if engine is DOCKER else _add_node(stack, folder)
+        _remove_node(stack)
         _stop(stack)
     except BaseException:
         _keep_logs(stack, folder)
@@ -148,6 +160,21 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
         stack.clear()
         if is_new:
             secret.unlink()
+
+
+def _copy_checkout(target: Path) -> Path:
+    """Copies the working tree, where the README's commands would overwrite a developer's secret."""
+    listed = run("git", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    for name in listed.split("\0")[:-1]:
+        if (ROOT / name).exists():
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, target / name, follow_symlinks=False)
+    return target
+
+
+def _register_greeter() -> None:
+    registered = Admin("http://127.0.0.1:9071").register("http://greeter:9080")
+    assert registered.status == 201, registered
 
 
 def _kill(stack: Stack) -> None:
@@ -177,15 +204,61 @@ def _replace_volume(stack: Stack) -> None:
     say("replacing a lost volume")
     with Calls("clients that repeat requests", published, repeat=True):
         stack.kill("node-3")
-        stack.remove("node-3")
-        run(stack.engine.client, "volume", "rm", f"{_PROJECT}_node-3")
+        stack.erase("node-3")
         stack.run("up", "--detach", "--no-deps", "node-3")
         stack.operate("node-2", "nodes", "replace", "node-3", "--yes")
         stack.wait_well()
 
 
+def _follow_readme(stack: Stack, checkout: Path) -> Stack:
+    """Starts a new cluster and adds a node. The greeter stays, to provide load in the meantime."""
+    say("following the README")
+    stack.erase(*_NODES, "store")
+    recipe = read_recipe()
+    folder = checkout / recipe.folder
+    new = Stack(stack.engine, folder / "compose.yaml")
+
+    def shell(line: str) -> str:
+        say(f"  {line}")
+        return run(
+            *("env", f"COMPOSE_PROJECT_NAME={_PROJECT}", "sh", "-c"),
+            f"cd {shlex.quote(str(folder))} && {line}",
+        )
+
+    for line in recipe.start:
+        shell(line)
+    purchase = shell(recipe.call)
+    assert purchase == '"payment 1, 9 left"', purchase
+    assert tuple(sorted(_leads())) == _NODES
+    _register_greeter()
+    new.find_addresses()
+    with Calls("at the containers' addresses", lambda: new.addresses):
+        shell(recipe.add_node)
+        wait_for(_has_fourth_node_its_share, what="node-4's share of leaders", timeout=_SECONDS)
+    table = shell(recipe.list_nodes)
+    say(f"\n{table}")
+    assert "LEADS" in table and "node-4" in table, table
+    reserved = HttpClient("http://127.0.0.1:8084").send_json("POST", "/Stock/tea/reserve", 1)
+    assert (reserved.status, reserved.body) == (200, b"8"), reserved
+    return new
+
+
+def _leads() -> dict[str, int]:
+    """Returns how many partitions each node leads."""
+    response = HttpClient("http://127.0.0.1:9071").request("GET", "/perdure/nodes")
+    assert response.status == 200, response
+    return {node["name"]: node["leads"] for node in json.loads(response.body)["nodes"]}
+
+
+def _has_fourth_node_its_share() -> bool:
+    leads = _leads()
+    return leads.get("node-4", 0) >= max(1, max(leads.values()) - 1)
+
+
 def _add_node(stack: Stack, folder: Path) -> Stack:
+    """Copies a service, as the manual describes. The README's recipe requires Docker."""
     say("adding a fourth node")
+    stack.find_addresses()
     document = yaml.safe_load(_FILE.read_text())
     node = document["services"]["node-3"]
     node["environment"] |= {
@@ -207,7 +280,7 @@ def _add_node(stack: Stack, folder: Path) -> Stack:
 
 
 def _remove_node(stack: Stack) -> None:
-    say("removing it")
+    say("removing the fourth node")
     stack.find_addresses()
     with Calls("at the containers' addresses", lambda: stack.addresses):
         stack.operate("node-2", "nodes", "remove", "node-4", "--drain", "--yes")
@@ -223,9 +296,8 @@ def _restore(stack: Stack, folder: Path) -> None:
     before = ingress.call("Greeter", "greet", "Ada", options)
     assert before.status == 200, before
     say(f"  {stack.perdure('snapshots', 'create').strip()}")
-    nodes = (*_NODES, "node-4")
-    stack.remove(*nodes)
-    run(stack.engine.client, "volume", "rm", *(f"{_PROJECT}_{name}" for name in nodes))
+    stack.remove(*_NODES)
+    stack.erase(*_NODES)
     settings = {"PERDURE_CLUSTER__RESTORE_FROM": "s3://perdure/compose"}
     changes = folder / "restored.json"
     changes.write_text(
@@ -247,6 +319,6 @@ def _stop(stack: Stack) -> None:
 
 
 def _keep_logs(stack: Stack, folder: Path) -> None:
-    for name in (*_NODES, "greeter", "store"):
+    for name in (*_NODES, "node-4", "greeter", "store"):
         (folder / f"{name}.log").write_text(stack.logs(name))
     say(f"the logs of the containers are in {folder}")
