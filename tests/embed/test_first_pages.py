@@ -123,7 +123,7 @@ def test_readme(tmp_path: Path) -> None:
     reader = Reader("README.md", tmp_path)
     reader.save('Service("Shop")', instead=("sleep(10)", "sleep(5)"))
     reader.save("def test_purchase")
-    purchase = reader.in_background("perdure call")
+    purchase = reader.in_background("^perdure call")
     reader.start()
     try:
         purchase.start()
@@ -133,7 +133,7 @@ def test_readme(tmp_path: Path) -> None:
         reader.start()
         wait_for(lambda: not purchase.is_running, what="the first call has returned")
         assert '"payment 1, 9 left"' in purchase.log.read_text()
-        assert json.loads(reader.run("perdure call")) == "payment 1, 9 left"
+        assert json.loads(reader.run("^perdure call")) == "payment 1, 9 left"
         assert reader.output.count("charging") == 1
     finally:
         purchase.kill()
