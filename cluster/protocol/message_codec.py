@@ -107,6 +107,10 @@ class BadMessage(Exception):
     """A message is invalid, or unknown to this release."""
 
 
+class UnloadedMessage(BadMessage):
+    """A known message whose module isn't imported, as happens while a node is starting."""
+
+
 class Received(msgspec.Struct, frozen=True):
     """A decoded message, with the ids that match requests to their responses.
 
@@ -232,7 +236,7 @@ def _read(envelope: Any) -> Message | BadMessage:
         _readers.cache_clear()
         read = _readers().get(name)
         if read is None:
-            return BadMessage(f"the message {name} is not used here")
+            return UnloadedMessage(f"{name} is not served by the requested node")
     try:
         message: Message = read(envelope)
     except ValueError as failure:

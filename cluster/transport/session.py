@@ -23,6 +23,7 @@ from perdure.cluster.protocol.message_codec import (
     Ping,
     Received,
     Request,
+    UnloadedMessage,
     encode,
     replies_of,
 )
@@ -488,7 +489,14 @@ class Session:
             )
 
     def _on_unreadable(self, received: Received, failure: BadMessage) -> None:
-        """Handles an undecodable message, which indicates a version mismatch or a bug."""
+        """Handles an undecodable message, which usually indicates a version mismatch or a bug."""
+        if isinstance(failure, UnloadedMessage) and not received.response_to:
+            # The message merely has no handler yet.
+            if received.request:
+                self._respond(received.request, Unreachable(str(failure)))
+            else:
+                self._counters.drop(Message, self.peer.node, DropReason.NOT_HANDLED)
+            return
         log.warning(
             "fabric.message.unreadable",
             node=self.peer.node,

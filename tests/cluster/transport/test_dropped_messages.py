@@ -1,11 +1,13 @@
 """One-way messages that have no effect are counted and logged, with the reason."""
 
 from collections import Counter
+from functools import cache
 
 import pytest
 from tests.cluster.transport.diagnostics import Blob, Count, Echo, Text
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_sim, peer, until
 
+from perdure.cluster.protocol import message_codec
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import Respond
 from perdure.core import limits
@@ -63,6 +65,27 @@ def test_without_a_handler(to: NodeId, caplog: pytest.LogCaptureFixture) -> None
         assert one.fabric.send(to, Count(1, 1))
         await until(lambda: receiver.fabric.statistics().dropped)
         assert dropped(receiver, caplog) == [("Count", "not_handled")]
+
+    on_sim(check)
+
+
+def test_a_starting_node_is_not_mistaken_for_an_older_release(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Both nodes share this process, so the receiver can't really lack the sender's imports.
+    message_codec._readers.cache_clear()
+    readers = dict(message_codec._readers())
+    for kind in (Count, Echo):
+        del readers[message_codec._field_of(kind)[0]]
+    monkeypatch.setattr(message_codec, "_readers", cache(lambda: readers))
+
+    async def check(harness: FabricHarness) -> None:
+        one, two = await harness.pair()
+        assert one.fabric.send(TWO, Count(1, 1))
+        with pytest.raises(Unreachable, match="not served"):
+            await one.fabric.request(TWO, Echo("too early"), 5)
+        assert dropped(two, caplog) == [("Message", "not_handled")]
+        assert "fabric.message.unreadable" not in caplog.messages
 
     on_sim(check)
 
