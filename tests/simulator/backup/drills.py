@@ -115,7 +115,8 @@ class Drills:
             store.delete(key)
         else:
             content = stored[key][0]
-            flipped = content[:-9] + bytes([content[-9] ^ 1]) + content[-8:]
+            # This hits the checksum. Elsewhere, the frame may still decompress to the same bytes.
+            flipped = content[:-1] + bytes([content[-1] ^ 1])
             store.put(key, self.dice.choice((b"", content[:-1], flipped)))
         try:
             self.restore(store)
