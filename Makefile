@@ -35,8 +35,6 @@ links:  ## Recreate the symlinks, if Git checked them out as plain files.
 	@echo "Recreating the checkout's symlinks"
 	@for package in $(PACKAGES); do ln -sfn ../../$$package src/perdure/$$package; done
 	@ln -sfn ../../docs admin/ui/manual
-	@ln -sfn ../kubernetes/base deploy/chart/manifests
-	@ln -sfn ../kubernetes/components/zones deploy/chart/zones
 
 install: $(GROUP)-dev  ## Install the server and all development tools in .venv.
 

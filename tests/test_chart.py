@@ -1,14 +1,17 @@
 """The Helm chart contains the manifests of ``deploy/kubernetes/base``, changed by its values."""
 
-import shutil
+import runpy
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 from tests.support.conda import find_program
+from tests.support.kubernetes_api import serve_stateful_set
 from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manifests, documents
+from tools import chart_files
 
 CHART = KUBERNETES.with_name("chart")
 _BASE = ("network-policy", "disruptions", "defaults", "services", "nodes")
@@ -21,23 +24,21 @@ def helm(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return find_program("helm", "kubernetes-helm", tmp_path_factory.mktemp("helm"))
 
 
+def run_helm(helm: Path, folder: Path, values: dict[str, Any], verb: str, *options: str) -> str:
+    (folder / "values.yaml").write_text(yaml.safe_dump(values))
+    command = [helm, verb, "perdure", CHART, "--namespace=shop", "--values=values.yaml", *options]
+    environment = {"HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig")}
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
 def render(
-    helm: Path, folder: Path, chart: Path = CHART, **values: Any
+    helm: Path, folder: Path, *options: str, **values: Any
 ) -> dict[tuple[str, str], Manifest]:
     """Returns the manifests of the chart by kind and name."""
-    (folder / "values.json").write_text(yaml.safe_dump(values))
-    command: list[str | Path] = [
-        helm,
-        "template",
-        "perdure",
-        chart,
-        "--namespace=shop",
-        "--values",
-        folder / "values.json",
-    ]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    manifests: list[Manifest] = list(yaml.safe_load_all(done.stdout))
+    text = run_helm(helm, folder, values, "template", *options)
+    manifests: list[Manifest] = list(yaml.safe_load_all(text))
     check_manifests(manifests)
     return {(item["kind"], item["metadata"]["name"]): item for item in manifests}
 
@@ -58,31 +59,128 @@ def test_policies_are_limited_to_the_namespace(helm: Path, tmp_path: Path) -> No
         assert made[manifest["kind"], name]["spec"] == spec
 
 
-def render_hook(helm: Path, folder: Path, before: int, after: int) -> Manifest | None:
-    """Returns the Job that an upgrade runs when it changes the number of pods."""
+def test_chart_has_current_copies_instead_of_symlinks() -> None:
+    assert [path for path in CHART.rglob("*") if path.is_symlink()] == []
+    copies = {path: path.read_text() for path in chart_files.FOLDER.rglob("*.yaml")}
+    assert copies == chart_files.render_chart_files(), "run `make generate`"
+
+
+def upgrade(
+    helm: Path, folder: Path, applied: int | None, live: int, replicas: int | None
+) -> tuple[Manifest, Manifest | None]:
+    """Returns the StatefulSet and the hook of an upgrade. ``applied`` is the previous value."""
     (installed,) = documents("base/nodes.yaml")
-    installed["spec"]["replicas"] = before
+    if applied is not None:
+        installed["metadata"]["annotations"] = {"perdure/replicas": str(applied)}
+    installed["spec"]["replicas"] = live
     installed["spec"]["template"]["spec"]["imagePullSecrets"] = [{"name": "login"}]
-    # Without a cluster to look it up in, the installed StatefulSet is passed as a value.
-    chart = shutil.copytree(CHART, folder / "chart")
-    (chart / "templates/scale-down.yaml").write_text('{{ include "perdure.scaleDown" .Values }}')
-    made = render(helm, folder, chart, installed=installed, replicas=after)
-    return made.get(("Job", "perdure-scale-down"))
+    options = ("--is-upgrade", "--dry-run=server", "--disable-openapi-validation")
+    values = {} if replicas is None else {"replicas": replicas}
+    with serve_stateful_set(installed, "shop", folder / "kubeconfig"):
+        made = render(helm, folder, *options, updatePolicy=False, **values)
+    return made["StatefulSet", "perdure"], made.get(("Job", "perdure-scale-down"))
 
 
-def test_surplus_nodes_are_removed_before_their_pods(helm: Path, tmp_path: Path) -> None:
-    job = render_hook(helm, tmp_path, before=5, after=3)
+def test_lowered_value_removes_nodes_before_their_pods(helm: Path, tmp_path: Path) -> None:
+    nodes, job = upgrade(helm, tmp_path, applied=5, live=5, replicas=3)
+    assert nodes["spec"]["replicas"] == 3
     assert job is not None
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
     pod = job["spec"]["template"]
     assert pod["metadata"]["labels"]["perdure-admin"] == "allowed"
     assert pod["spec"]["imagePullSecrets"] == [{"name": "login"}]
-    assert pod["spec"]["containers"][0]["args"] == ["perdure-4", "perdure-3"]
+    (container,) = pod["spec"]["containers"]
+    assert container["command"] == ["python", "-c", (CHART / "scale_down.py").read_text()]
+    assert container["args"] == ["perdure-4", "perdure-3"]
 
 
-@pytest.mark.parametrize("after", [0, 2, 5, 6])
-def test_other_upgrades_remove_no_node(helm: Path, tmp_path: Path, after: int) -> None:
-    assert render_hook(helm, tmp_path, before=5, after=after) is None
+@pytest.mark.parametrize(
+    ("applied", "replicas", "count", "recorded"),
+    [
+        pytest.param(None, None, 5, None, id="never set"),
+        pytest.param(3, None, 5, "3", id="values not reused"),
+        pytest.param(3, 3, 5, "3", id="unchanged"),
+        pytest.param(3, 6, 6, "6", id="raised"),
+        pytest.param(None, 0, 0, "0", id="stopped"),
+        pytest.param(5, 2, 2, "2", id="left to the admission policy"),
+    ],
+)
+def test_other_upgrades_remove_no_node(helm, tmp_path, applied, replicas, count, recorded) -> None:
+    nodes, job = upgrade(helm, tmp_path, applied, live=5, replicas=replicas)
+    assert (nodes["spec"]["replicas"], job) == (count, None)
+    assert nodes["metadata"].get("annotations", {}).get("perdure/replicas") == recorded
+
+
+@pytest.mark.parametrize("applied", [None, 3])
+def test_new_value_below_live_count_must_have_been_lowered(helm, tmp_path, applied) -> None:
+    with pytest.raises(AssertionError, match="Upgrade with replicas=5"):
+        upgrade(helm, tmp_path, applied, live=5, replicas=4)
+
+
+@pytest.mark.parametrize(
+    ("copies", "surplus", "is_refused"),
+    [
+        (3, {}, True),
+        (2, {}, False),
+        (3, {"state": "dead"}, False),
+        (3, {"worker": "draining"}, False),
+        (4, {"state": "dead"}, True),
+    ],
+)
+def test_hook_checks_the_final_count(copies, surplus, is_refused) -> None:
+    check = runpy.run_path(str(CHART / "scale_down.py"))["_check_final_count"]
+    rows = [{"host": host, "state": "alive", "worker": "active"} for host in "aabbccddee"]
+    status = {"replication": copies, "nodes": [*rows[:6], *(row | surplus for row in rows[6:])]}
+    with pytest.raises(SystemExit, match="copies --log 2") if is_refused else nullcontext():
+        check(status, {"d", "e"})
+
+
+def test_programs_run_in_nodes_and_in_separate_workers(helm: Path, tmp_path: Path) -> None:
+    workers = {"program": "gpu:app", "image": {"tag": 8}, "replicas": 0, "graceSeconds": 600}
+    workers |= {"args": ["--processes", 2], "env": {"LIMIT": 1_000_000}}
+    made = render(helm, tmp_path, program="shop.py", workers=workers, imagePullSecrets=["login"])
+    assert template_of(made)["spec"]["containers"][0]["args"] == ["server", "shop.py"]
+    spec = made["Deployment", "perdure-workers"]["spec"]
+    pod = spec["template"]["spec"]
+    (container,) = pod["containers"]
+    assert (spec["replicas"], container["image"]) == (0, "perdure:8")
+    assert " ".join(container["args"]) == (
+        "run gpu:app --connect=http://perdure.shop:8080 --ready-address=:5122 --grace=600 "
+        "--processes 2"
+    )
+    assert container["env"] == [{"name": "LIMIT", "value": "1000000"}]
+    assert pod["terminationGracePeriodSeconds"] > 600
+    assert pod["imagePullSecrets"] == [{"name": "login"}]
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"replicas": "four"}, "must be a whole number"),
+        ({"workers": {"replicas": 2}}, "workers.program is required"),
+        ({"workers": {"program": "shop.py", "count": 2}}, "workers.count is not a value"),
+    ],
+)
+def test_mistaken_values_are_rejected(helm, tmp_path, values, message) -> None:
+    with pytest.raises(AssertionError, match=message):
+        render(helm, tmp_path, **values)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {},
+        {"snapshots": {"destination": "s3://bucket"}},
+        {"settings": {"PERDURE_SNAPSHOTS__DESTINATION": "s3://bucket"}},
+    ],
+)
+def test_notes_warn_if_there_is_no_backup(helm, tmp_path, values) -> None:
+    # Helm 3 contacts the cluster even for this kind of dry run.
+    with serve_stateful_set(documents("base/nodes.yaml")[0], "other", tmp_path / "kubeconfig"):
+        options = ("--dry-run=client", "--disable-openapi-validation")
+        notes = run_helm(helm, tmp_path, values, "install", *options).partition("NOTES:")[2]
+    assert "kubectl --namespace shop rollout status" in notes
+    assert ("has no backup" in notes) == (not values)
 
 
 def test_zones_are_read_from_nodes(helm: Path, tmp_path: Path) -> None:
@@ -215,5 +313,6 @@ def test_platform_can_choose_the_user(helm: Path, tmp_path: Path) -> None:
 
 
 def test_values_of_an_earlier_chart_keep_the_defaults(helm: Path, tmp_path: Path) -> None:
-    made = render(helm, tmp_path, fixedUser=None, serviceAccount=None, imagePullSecrets=None)
+    missing = ("fixedUser", "serviceAccount", "imagePullSecrets", "program", "workers")
+    made = render(helm, tmp_path, **dict.fromkeys(missing))
     assert made == render(helm, tmp_path)

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 
+from tools.chart_files import write_chart_files
 from tools.repository import ROOT
 from tools.website import llms_text
 
@@ -38,6 +39,8 @@ def main() -> None:
         (ROOT / page).write_text(_run_module(module), encoding="utf-8")
     print("Generating docs/llms.txt", flush=True)
     (ROOT / "docs/llms.txt").write_text(llms_text(""), encoding="utf-8")
+    print("Copying the manifests into the Helm chart", flush=True)
+    write_chart_files()
     print(f"Updating the files checked by {', '.join(REWRITING_TESTS)}", flush=True)
     _run_module("pytest", "--quiet", "--rewrite", *REWRITING_TESTS)
     print("Done. Review any changes with `git diff`.")

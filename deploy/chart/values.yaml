@@ -1,7 +1,23 @@
 # The image in your registry, built from deploy/Dockerfile. Changing the tag triggers a rolling upgrade.
 image: { repository: perdure, tag: "" } # the tag defaults to the chart's version
 
-# The names of Secrets with credentials for that registry, such as [registry-login].
+# The program that each node runs, as a file or module in that image, such as /app/shop.py. If it is empty, the nodes
+# run the image's own command.
+program: ""
+
+# Runs a program in separate pods, which you can deploy and scale without restarting the nodes. They take environment
+# variables from the Secret `perdure-workers`, which must contain an API key as PERDURE_AUTH_TOKEN (see
+# docs/kubernetes.md). Only `program` is required:
+#   program: /app/shop.py
+#   image: { repository: registry.example.com/shop, tag: "7" } # each defaults to the nodes' value
+#   replicas: 2 # if unset, one pod starts, and an autoscaler or `kubectl scale` controls the count
+#   args: [--processes=2] # further options for `perdure run`
+#   graceSeconds: 30 # how long running steps have to finish when a pod stops
+#   env: { SHOP_CURRENCY: EUR }
+#   resources: { limits: { memory: 4Gi } } # defaults to the nodes' value
+workers: {}
+
+# The names of Secrets with credentials for your registry, such as [registry-login].
 imagePullSecrets: []
 
 # The pods' ServiceAccount. `name` refers to an existing account unless `create` is true. Without a name, the chart
@@ -13,9 +29,10 @@ serviceAccount: { name: "", create: false, annotations: {} }
 # Anywhere else, the nodes would then be unable to read the cluster secret.
 fixedUser: true
 
-# Use at least three nodes. If you lower this number, `helm upgrade` first drains and permanently removes the
-# highest-numbered nodes (see docs/kubernetes.md).
-replicas: 3
+# The number of nodes, at least three. If it is unset, a new cluster gets three, and an upgrade keeps the live count.
+# If you set it below its previous value, `helm upgrade` first drains and permanently removes the highest-numbered nodes
+# (see docs/kubernetes.md). With `helm template` or Argo CD, which can't see the live count, unset means three.
+replicas: null
 
 # Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Before you lower this number, drain
 # the processes that will be removed.

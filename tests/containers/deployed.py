@@ -51,7 +51,7 @@ def run_kubernetes(folder: Path) -> None:
         run_unready()
         run_components(manifests, folder)
         run_policies()
-        run_chart()
+        run_chart(folder)
     except BaseException:
         _keep_logs(folder)
         raise

@@ -14,7 +14,11 @@ from tests.containers.pods import deployment
 from tests.support.polling import wait_for
 
 IMAGE = "registry.example.com/shop"
-_DOCKERFILE = 'FROM perdure\nCOPY . /app\nCMD ["server", "/app/shop.py"]\n'
+IMAGE_WITHOUT_COMMAND = "registry.example.com/shop-files"
+_DOCKERFILES = {
+    IMAGE: 'FROM perdure\nCOPY . /app\nCMD ["server", "/app/shop.py"]\n',
+    IMAGE_WITHOUT_COMMAND: "FROM perdure\nCOPY . /app\n",
+}
 _VERSION = "VERSION = 1"
 _VERSIONS = {"1": _VERSION, "2": "VERSION = 2", "broken": "import missing_module"}
 """The tags of the image, and a line of the program in it."""
@@ -27,8 +31,9 @@ def build_images(folder: Path) -> list[str]:
     assert _VERSION in text
     for tag, line in _VERSIONS.items():
         (folder / "shop.py").write_text(text.replace(_VERSION, line))
-        DOCKER.build_from(f"{IMAGE}:{tag}", _DOCKERFILE, folder)
-    return [f"{IMAGE}:{tag}" for tag in _VERSIONS]
+        for image, dockerfile in _DOCKERFILES.items():
+            DOCKER.build_from(f"{image}:{tag}", dockerfile, folder)
+    return [f"{image}:{tag}" for image in _DOCKERFILES for tag in _VERSIONS]
 
 
 def run_programs(manifests: Manifests) -> None:
@@ -65,10 +70,17 @@ def _connect(ingress: Ingress) -> None:
     (key,) = re.findall(r"pdk_\w+", perdure("auth", "create", "shop", "--role", "service"))
     pod = deployment(
         *("shop", f"{IMAGE}:1"),
-        args=["run", "/app/shop.py", "--connect", "http://perdure.perdure:8080"],
+        args=[
+            "run",
+            "/app/shop.py",
+            "--connect=http://perdure.perdure:8080",
+            "--ready-address=:5122",
+        ],
+        readinessProbe={"httpGet": {"path": "/ready", "port": 5122}},
         env=[{"name": "PERDURE_AUTH_TOKEN", "value": key}],
     )
     apply(pod)
+    kubectl("--namespace=default", "rollout", "status", "deployment/shop", "--timeout=120s")
     wait_for(lambda: ingress.call("Shop", "greet", "Ada").status == 200, what="the program serves")
 
 

@@ -1,10 +1,17 @@
-{{- /* Applies the chart's values to the StatefulSet's spec. Renders nothing. */}}
+{{- /* Applies the chart's values to the StatefulSet. Renders nothing. */}}
 {{- define "perdure.nodes" }}
 {{- $values := .root.Values }}
 {{- $pod := .spec.template.spec }}
 {{- $container := first $pod.containers }}
 {{- $claim := first .spec.volumeClaimTemplates }}
-{{- $_ := set .spec "replicas" (int $values.replicas) }}
+{{- $replicas := include "perdure.replicas" .root | fromYaml }}
+{{- $_ := set .spec "replicas" (int $replicas.count) }}
+{{- if $replicas.applied }}
+{{- $_ := set .metadata "annotations" (dict "perdure/replicas" $replicas.applied) }}
+{{- end }}
+{{- with include "perdure.text" $values.program }}
+{{- $_ := set $container "args" (list "server" .) }}
+{{- end }}
 {{- $tag := include "perdure.text" $values.image.tag | default .root.Chart.AppVersion }}
 {{- $_ := set $container "image" (printf "%s:%s" (include "perdure.text" $values.image.repository) $tag) }}
 {{- $_ := set $container "resources" $values.resources }}
@@ -47,7 +54,7 @@
 {{- define "perdure.zones" }}
 {{- $pod := .pod }}
 {{- $container := first $pod.containers }}
-{{- $component := .root.Files.Get "zones/kustomization.yaml" | fromYaml }}
+{{- $component := .root.Files.Get "files/zones/kustomization.yaml" | fromYaml }}
 {{- range fromYamlArray (first $component.patches).patch }}
 {{- $owner := contains "/containers/0/" .path | ternary $container $pod }}
 {{- $field := trimSuffix "/-" .path | base }}

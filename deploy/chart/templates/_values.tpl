@@ -34,3 +34,13 @@
 {{- fail "serviceAccount.annotations needs serviceAccount.create=true: the chart can't change an existing account" }}
 {{- end }}
 {{- end }}
+
+{{- /* Takes a value's name and the value. Renders it as a whole number, or nothing if it is unset. */}}
+{{- define "perdure.count" }}
+{{- $text := include "perdure.text" (last .) }}
+{{- /* Helm's `int` would turn a typo into zero. */}}
+{{- if not (regexMatch "^(0|[1-9][0-9]*)?$" $text) }}
+{{- fail (printf "%s must be a whole number, not %q" (first .) $text) }}
+{{- end }}
+{{- $text }}
+{{- end }}

@@ -1,7 +1,7 @@
 {{- /* These names are suffixed with the namespace, so that releases in different namespaces don't conflict. */}}
 {{- $namespace := .Release.Namespace }}
 {{- if .Values.updatePolicy }}
-{{- range splitList "\n---\n" (.Files.Get "manifests/update-policy.yaml") }}
+{{- range splitList "\n---\n" (.Files.Get "files/base/update-policy.yaml") }}
 {{- $manifest := fromYaml . }}
 {{- $name := print $manifest.metadata.name "-" $namespace }}
 {{- $_ := set $manifest.metadata "name" $name }}
@@ -14,7 +14,7 @@
 {{- end }}
 {{- end }}
 {{- if .Values.zonesFromNodes }}
-{{- $text := .Files.Get "zones/access.yaml" | replace "perdure-zones" (print "perdure-zones-" $namespace) }}
+{{- $text := .Files.Get "files/zones/access.yaml" | replace "perdure-zones" (print "perdure-zones-" $namespace) }}
 {{- range splitList "\n---\n" $text }}
 {{- $manifest := fromYaml . }}
 {{- range $manifest.subjects }}

@@ -1,4 +1,45 @@
-{{- /* `helm template` can't look anything up. The admission policies then reject an unsafe scale-down. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "perdure" }}
-{{- include "perdure.scaleDown" (dict "installed" . "replicas" $.Values.replicas) }}
+{{- /*
+A hook that removes the surplus nodes before Helm changes the StatefulSet. Other upgrades have no hook, so that they
+work while the cluster is down.
+*/}}
+{{- with (include "perdure.replicas" . | fromYaml).surplus }}
+{{- /* The installed pod's settings, because a new account or pull secret doesn't exist until after the hook. */}}
+{{- $pod := (lookup "apps/v1" "StatefulSet" $.Release.Namespace "perdure").spec.template.spec }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: perdure-scale-down
+  labels: { app.kubernetes.io/name: perdure-scale-down }
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: perdure-scale-down, perdure-admin: allowed }
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      {{- pick $pod "securityContext" "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" | toYaml | nindent 6 }}
+      containers:
+        - name: remove
+          {{- pick (first $pod.containers) "image" "securityContext" | toYaml | nindent 10 }}
+          env:
+            # Not the Service, which could pick a node that is about to stop.
+            - { name: PERDURE_ADMIN_URL, value: "http://perdure-0.perdure-nodes:9070" }
+            - name: PERDURE_AUTH_TOKEN
+              valueFrom:
+                secretKeyRef: { name: perdure-scale-down, key: token, optional: true }
+          command:
+            - python
+            - -c
+            - |
+              {{- $.Files.Get "scale_down.py" | trim | nindent 14 }}
+          # Runs `perdure nodes remove` for each of these pods.
+          args: {{ toJson . }}
+          resources:
+            requests: { cpu: 50m, memory: 128Mi }
+            limits: { memory: 256Mi }
 {{- end }}
