@@ -44,7 +44,9 @@ class NodeChange:
         self._context = context
         self._path = path
         self.document = _read_plan(context.client, path, query, self.release)
-        self._query = query or {"disks": ",".join(self._texts("disks"))}
+        self._query = dict(query or {})
+        if "disks" in self.document:
+            self._query["disks"] = ",".join(self._texts("disks"))
         self._shown: list[str] = []
 
     def show_plan(self, if_done: str) -> None:

@@ -22,6 +22,12 @@ from perdure.cli.output import emit_facts, plain, print_message
 _FACTS = ("state", "storage", "worker", "metadata", "leads", "holds", "zone", "host", "software")
 _NODES = "/perdure/nodes"
 _HOSTS = "/perdure/hosts"
+_NO_SPARE = {"accept_no_spare": "true"}
+_no_spare_option = click.option(
+    "--accept-no-spare",
+    is_flag=True,
+    help="Continue even if restarting any remaining machine would stop writes.",
+)
 
 
 @click.group(cls=CommandGroup)
@@ -52,14 +58,15 @@ def describe(context: CliContext, name: str) -> None:
 
 @nodes.command()
 @click.argument("name", metavar="NODE", type=identifier)
+@_no_spare_option
 @admin_options
-def drain(context: CliContext, name: str) -> None:
+def drain(context: CliContext, name: str, *, accept_no_spare: bool) -> None:
     """Move all leaders, tables and log records off a node or host.
 
     Draining continues in the background, and `perdure nodes describe NODE` shows its progress. To
     remove the node as well, use `perdure nodes remove NODE --drain` instead.
     """
-    _change(context, name, "drain")
+    _change(context, name, "drain", _NO_SPARE if accept_no_spare else None)
 
 
 @nodes.command()
@@ -122,10 +129,18 @@ def replace(
 @nodes.command()
 @click.argument("name", metavar="NODE", type=identifier)
 @click.option("--drain", is_flag=True, help="First move everything off NODE, and stop it.")
+@_no_spare_option
 @admin_options
 @change_options
 def remove(
-    context: CliContext, name: str, *, drain: bool, dry_run: bool, accept_data_loss: bool, yes: bool
+    context: CliContext,
+    name: str,
+    *,
+    drain: bool,
+    accept_no_spare: bool,
+    dry_run: bool,
+    accept_data_loss: bool,
+    yes: bool,
 ) -> None:
     """Permanently remove a node or host from the cluster.
 
@@ -138,12 +153,15 @@ def remove(
     """
     question = f"Remove {name}? It won't be able to rejoin with its current data directory."
     if not drain:
-        if dry_run or accept_data_loss:
-            raise click.UsageError("--dry-run and --accept-data-loss require --drain")
+        if dry_run or accept_data_loss or accept_no_spare:
+            raise click.UsageError(
+                "--dry-run, --accept-no-spare and --accept-data-loss require --drain"
+            )
         confirm(question, yes)
         _remove_drained(context, name)
         return
-    change = NodeChange(context, path_to(_NODES, name, "removal"))
+    query = _NO_SPARE if accept_no_spare else None
+    change = NodeChange(context, path_to(_NODES, name, "removal"), query)
     if dry_run or change.document.get("is_done"):
         change.show_plan(f"{name} has already been removed.")
         return
@@ -179,9 +197,9 @@ def _collection(context: CliContext, name: str) -> str:
     return _HOSTS if is_host else _NODES
 
 
-def _change(context: CliContext, name: str, verb: str) -> None:
+def _change(context: CliContext, name: str, verb: str, query: dict[str, str] | None = None) -> None:
     path = path_to(_collection(context, name), name, verb)
-    _emit(context, context.client.request("PATCH", path).document)
+    _emit(context, context.client.request("PATCH", path, query=query).document)
 
 
 def _emit(context: CliContext, document: Document) -> None:

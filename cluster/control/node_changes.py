@@ -34,6 +34,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     # later step from affecting a new disk or a new node with the same name.
     disks: Collection[str] | None = None
     accepts_loss: bool = False
+    accepts_no_spare: bool = False
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +106,9 @@ class NodeChanges:
         disks = [nodes[n].storage_uuid for n in targets] if change.disks is None else change.disks
         if change.is_removal:
             targets = [node for node in targets if any(map(nodes[node].has_had, disks))]
-            plan = node_changes.plan_removal(seen, targets, disks)
+            plan = node_changes.plan_removal(
+                seen, targets, disks, accepts_no_spare=change.accepts_no_spare
+            )
         else:
             plan = node_changes.plan_replacement(seen, change.name, targets, disks)
         return Progress(seen=seen, quorums=quorums, targets=targets, disks=[*disks], plan=plan)
@@ -129,7 +132,9 @@ class NodeChanges:
             planned_from = progress.seen.view.cluster
             await membership.edit_cluster(partial(_if_unchanged, planned_from, plan.cluster))
         if plan.drain:
-            await self._drain(nodes, plan.drain)
+            assert isinstance(change, Change)
+            is_exempt = change.accepts_no_spare or progress.seen.dead.issuperset(plan.drain)
+            await self._drain(nodes, plan.drain, needs_spare=not is_exempt)
         for node in plan.fence:
             await membership.edit_node(node, partial(_if_same_run, nodes[node], edits.mark_lost))
         for node in plan.resume:
@@ -190,7 +195,7 @@ class NodeChanges:
             plan.voters = None
             plan.waiting.append(f"the new voters to reach each other: {refusal.message}")
 
-    async def _drain(self, before: Nodes, drained: Sequence[NodeId]) -> None:
+    async def _drain(self, before: Nodes, drained: Sequence[NodeId], *, needs_spare: bool) -> None:
         membership = self._membership
         for node in drained:
             await membership.edit_node(
@@ -203,6 +208,8 @@ class NodeChanges:
         # the later writer sees both and backs out.
         try:
             host_edits.check_drain_of(membership.cluster, nodes, drained)
+            if needs_spare:
+                host_edits.check_spare(membership.cluster, nodes, drained)
         except MembershipRefused:
             for node in drained:
                 await membership.edit_node(node, edits.undrain)

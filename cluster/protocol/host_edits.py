@@ -89,6 +89,31 @@ def check_running(
         )
 
 
+def takes_last_spare(cluster: ClusterMeta, nodes: Nodes, drained: Collection[NodeId]) -> bool:
+    """Returns whether, after this drain, writes would need every remaining host.
+
+    Two copies are exempt, because the only remedy would be a single copy, which risks the data.
+    """
+    staying = {node: value for node, value in nodes.items() if node not in drained}
+    hosts = _count_log_hosts(staying)
+    return 2 < cluster.replication == hosts < _count_log_hosts(nodes)
+
+
+def check_spare(cluster: ClusterMeta, nodes: Nodes, drained: Collection[NodeId]) -> None:
+    """Checks that a host could still be restarted without ``drained``.
+
+    Raises:
+        MembershipRefused: The number of copies has to be lowered first.
+    """
+    if takes_last_spare(cluster, nodes, drained):
+        copies = cluster.replication
+        raise MembershipRefused(
+            f"each record needs {copies} copies, and only {copies} machines would remain without "
+            f"{names_of(nodes, drained)}, so restarting any of them would stop all writes: first "
+            f"run `perdure cluster copies --log {(copies + 1) // 2}`, or add --accept-no-spare"
+        )
+
+
 def names_of(nodes: Nodes, chosen: Collection[NodeId]) -> str:
     """Returns the names of the ``chosen`` nodes, sorted and separated by commas."""
     return ", ".join(sorted(nodes[node].name for node in chosen))
@@ -116,3 +141,8 @@ def check_stopped(nodes: Nodes, node: NodeId, running: Collection[NodeId]) -> No
             f"node {value.name!r} is still running on host {value.host_name!r}: stop the host "
             "first, or restart it with fewer --engine-processes"
         )
+
+
+def _count_log_hosts(nodes: Nodes) -> int:
+    active = (value for value in nodes.values() if value.worker is WorkerState.ACTIVE)
+    return len({value.host_name for value in active if value.may_store})

@@ -236,19 +236,31 @@ def _wait_for_copies(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str
 # --- Removing a node ----------------------------------------------------------------------------
 
 
-def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[str]) -> Plan:
+def plan_removal(
+    seen: Situation,
+    targets: Sequence[NodeId],
+    disks: Collection[str],
+    *,
+    accepts_no_spare: bool = False,
+) -> Plan:
     """Plans the next steps of removing the nodes in ``targets``.
 
     A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``.
 
     Raises:
-        MembershipRefused: The other running nodes couldn't take over the log or the metadata.
+        MembershipRefused: The other running nodes couldn't take over the log or the metadata, or
+            none of them could be restarted afterwards and ``accepts_no_spare`` is false.
     """
     view, nodes = seen.view, seen.view.nodes
     host_edits.check_drain_of(view.cluster, nodes, targets)
     plan = Plan(drain=[node for node in targets if not nodes[node].is_leaving])
     if plan.drain:
         _check_successors(seen, targets)
+    if not accepts_no_spare and not seen.dead.issuperset(targets):
+        if not seen.running.isdisjoint(targets):
+            host_edits.check_spare(view.cluster, nodes, targets)
+        elif host_edits.takes_last_spare(view.cluster, nodes, targets):
+            return Plan(waiting=[f"{names_of(nodes, targets)} to respond or be declared dead"])
     # A node's state is still unclear, or it has failed since the removal began.
     if missing := (
         host_edits.missing_for_drain(view.cluster, nodes, targets, seen.intact)

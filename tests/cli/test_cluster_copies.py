@@ -1,4 +1,4 @@
-"""``perdure cluster copies`` sends the new numbers once, and then follows the progress."""
+"""``perdure cluster copies``, and the option that shrinks a cluster without it."""
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
@@ -22,3 +22,17 @@ def test_numbers_are_sent_until_they_are_stored(
     assert (done.code, admin.requests) == (0, [*admin.documents]), done.err
     assert "Waiting for the logs" in done.err and "few voters" in done.err
     assert "machines that may fail" in done.out
+
+
+def test_accept_no_spare_is_sent_with_each_request(terminal: Terminal, admin: FakeAdminServer):
+    removal = "/perdure/nodes/n4/removal?accept_no_spare=true"
+    admin.documents = {
+        ("GET", "/perdure/nodes"): (200, {"nodes": []}),
+        ("PATCH", "/perdure/nodes/n4/drain?accept_no_spare=true"): (200, {}),
+        ("GET", removal): (200, {"steps": ["drain"], "disks": ["04"]}),
+        ("PATCH", f"{removal}&disks=04&accept_data_loss=false"): (200, {"is_done": True}),
+    }
+    for command in (("drain", "n4"), ("remove", "n4", "--drain", "--yes")):
+        done = terminal.type("nodes", *command, "--accept-no-spare", "--admin-url", admin.url)
+        assert done.code == 0, done.err
+    assert admin.requests == [*admin.documents]

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from perdure.admin.api.cluster.cluster_json import NodeDetail, node_detail
-from perdure.admin.api.cluster.nodes import check_others_running, plane_of
+from perdure.admin.api.cluster.nodes import NO_SPARE, check_others_running, check_spare, plane_of
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.cluster_status import NodeStatus
@@ -45,22 +45,23 @@ async def get_host(context: Context, request: Request) -> Host:
     return _describe(context, request)
 
 
-@ROUTES.add("PATCH", f"{_AT}/drain", permission=Permission.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", f"{_AT}/drain", permission=Permission.RUN, query=(NO_SPARE,), errors=_CHANGED)
 async def drain_host(context: Context, request: Request) -> Host:
     """Drain all nodes on a host, moving their work and data to other hosts."""
     await _refresh(context, request)
     membership, host = plane_of(context).membership, request.parameters["host"]
-    cluster = context.cluster.status().cluster
+    seen = context.cluster.status()
     before = dict(membership.nodes)
-    active = host_edits.check_drain(cluster, before, host)
-    check_others_running(context.cluster.status(), active)
+    active = host_edits.check_drain(seen.cluster, before, host)
+    check_others_running(seen, active)
+    check_spare(seen, request, before, active)
     for node in active:
         await membership.edit_node(node, edits.begin_drain)
     await membership.refresh()
     try:  # Check again after writing: of two concurrent drains, the later one sees both.
-        host_edits.check_drain(
-            cluster, {**membership.nodes, **{n: before[n] for n in active}}, host
-        )
+        nodes = {**membership.nodes, **{node: before[node] for node in active}}
+        host_edits.check_drain(seen.cluster, nodes, host)
+        check_spare(seen, request, nodes, active)
     except MembershipRefused:
         for node in active:
             await membership.edit_node(node, edits.undrain)

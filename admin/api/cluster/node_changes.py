@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.admin.api.cluster.nodes import plane_of
+from perdure.admin.api.cluster.nodes import NO_SPARE, plane_of
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
@@ -57,13 +57,15 @@ async def advance_replacement(context: Context, request: Request) -> NodeChange:
     return await _respond(context, request, is_removal=False)
 
 
-@ROUTES.add("GET", _REMOVAL, permission=Permission.LOOK, query=(DISKS,), errors=_ERRORS)
+@ROUTES.add("GET", _REMOVAL, permission=Permission.LOOK, query=(DISKS, NO_SPARE), errors=_ERRORS)
 async def plan_removal(context: Context, request: Request) -> NodeChange:
     """Get the next steps in draining and removing a node or host."""
     return await _respond(context, request, is_removal=True)
 
 
-@ROUTES.add("PATCH", _REMOVAL, permission=Permission.OWN, query=(DISKS, ACCEPT), errors=_ERRORS)
+@ROUTES.add(
+    "PATCH", _REMOVAL, permission=Permission.OWN, query=(DISKS, ACCEPT, NO_SPARE), errors=_ERRORS
+)
 async def advance_removal(context: Context, request: Request) -> NodeChange:
     """Take the next steps in draining and removing a node or host."""
     return await _respond(context, request, is_removal=True)
@@ -79,6 +81,7 @@ async def _respond(context: Context, request: Request, *, is_removal: bool) -> N
         is_removal=is_removal,
         disks=disks.split(",") if disks else None,
         accepts_loss=is_patch and request.get(ACCEPT),
+        accepts_no_spare=is_removal and request.get(NO_SPARE),
     )
     changes = NodeChanges(
         plane.membership, plane.detector, plane.transport, context.clock, context.entropy

@@ -46,6 +46,9 @@ if TYPE_CHECKING:  # a single node starts faster without this import
 _DIGITS_MAX = 9
 _AT = "/perdure/cluster"
 TO = parameters.text("to", "The node's name or number.")
+NO_SPARE = parameters.flag(
+    "accept_no_spare", "Continue even if restarting any remaining machine would stop writes."
+)
 ROUTES = Routes("cluster")
 _CHANGED = (404, 409, 503)
 
@@ -121,7 +124,13 @@ async def get_partition(context: Context, request: Request) -> Partition:
 # --- Nodes --------------------------------------------------------------------------------------
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/drain", permission=Permission.RUN, errors=_CHANGED)
+@ROUTES.add(
+    "PATCH",
+    "/perdure/nodes/{node}/drain",
+    permission=Permission.RUN,
+    query=(NO_SPARE,),
+    errors=_CHANGED,
+)
 async def drain_node(context: Context, request: Request) -> NodeDetail:
     """Drain a node, so that other nodes take over its partitions, tables and log records."""
     plane = plane_of(context)
@@ -130,6 +139,7 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     node, copies = status.node, seen.cluster.replication
     if status.value.worker is WorkerState.ACTIVE:
         check_others_running(seen, [node])
+        check_spare(seen, request, plane.membership.nodes, [node])
 
     def change(known: NodeMeta) -> NodeMeta:
         zone_quorum.check_drain(seen.cluster, plane.membership.nodes, node)
@@ -141,7 +151,9 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     await plane.membership.refresh()
     try:  # Check again after writing: of two concurrent drains, the later one sees both.
         edits.check_remaining(plane.membership.nodes, node, copies if status.value.may_store else 0)
-        zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: status.value}, node)
+        nodes = {**plane.membership.nodes, node: status.value}
+        zone_quorum.check_drain(seen.cluster, nodes, node)
+        check_spare(seen, request, nodes, [node])
     except MembershipRefused:
         await plane.membership.edit_node(node, edits.undrain)
         raise
@@ -311,6 +323,15 @@ def check_others_running(seen: ClusterStatus, drained: list[NodeId]) -> None:
     nodes = {each.node: each.value for each in seen.nodes}
     running = {each.node for each in seen.nodes if seen.is_up(each)}
     host_edits.check_running(seen.cluster, nodes, drained, running)
+
+
+def check_spare(
+    seen: ClusterStatus, request: Request, nodes: edits.Nodes, drained: list[NodeId]
+) -> None:
+    """Applies ``host_edits.check_spare``, unless the nodes are down or the request waives it."""
+    is_running = any(seen.is_up(each) for each in seen.nodes if each.node in drained)
+    if is_running and not request.get(NO_SPARE):
+        host_edits.check_spare(seen.cluster, nodes, drained)
 
 
 def find_node(seen: ClusterStatus, text: str) -> NodeStatus:

@@ -16,7 +16,7 @@ from tests.simulator.environment.ports import SimClock
 from tests.simulator.leadership.leadership_scenarios import play, wait_until_balanced
 from tests.simulator.leadership.simulated_leadership import SimNode, SimulatedLeadership
 
-from perdure.admin.api.cluster import copies, hosts
+from perdure.admin.api.cluster import copies, hosts, node_changes
 from perdure.admin.api.cluster.node_info import get_cluster_health
 from perdure.admin.api.cluster.nodes import ROUTES
 from perdure.admin.api.http.context import Context, respond
@@ -35,7 +35,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 
-_ROUTER = Router([*ROUTES, *hosts.ROUTES, *copies.ROUTES])
+_ROUTER = Router([*ROUTES, *hosts.ROUTES, *copies.ROUTES, *node_changes.ROUTES])
 _DEADLINE_S = 120.0
 
 
@@ -271,6 +271,29 @@ def test_concurrent_drains_leave_enough_nodes() -> None:
         assert workers.count("active") == 1 + len(refused)
 
     play(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("route", ["nodes/{}/drain", "hosts/{}/drain", "nodes/{}/removal"])
+def test_three_copies_keep_a_spare_machine(route: str) -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        one, two = Operator(cluster.nodes[0]), Operator(cluster.nodes[1])
+        await one.patch("/perdure/cluster/copies?log=3")
+        await two.wait_for("/perdure/cluster", lambda status: status["replication"] == 3)
+        paths = [f"/perdure/{route.format(name)}" for name in ("n4", "n5")]
+        results = await asyncio.gather(
+            one.patch(paths[0]), two.patch(paths[1]), return_exceptions=True
+        )
+        first, last = paths if isinstance(results[1], MembershipRefused) else reversed(paths)
+        await asyncio.sleep(5)
+        await one.patch(first)
+        await _assert_rejected(one.send("PATCH", last), MembershipRefused, "copies --log 2")
+        await one.patch(f"{last}?accept_no_spare=true")
+        workers = [node["worker"] for node in (await one.get("/perdure/nodes"))["nodes"]]
+        assert workers.count("active") == 3
+
+    play(scenario, size=5, partitions=1)
 
 
 @pytest.mark.slow

@@ -34,13 +34,15 @@ NOW_MS = 1_000_000
 class Cluster:
     """Nodes whose first disks are named after their ids, and no partitions unless added."""
 
-    def __init__(self, count: int, voters: int = 3) -> None:
+    def __init__(self, count: int, voters: int = 3, copies: int = 2) -> None:
+        self.meta = ClusterMeta(1, "c", "00", 1, copies, 3)
         self.nodes = {NodeId(n): NodeMeta(f"n{n}", 1, 1, f"{n:02x}") for n in range(1, count + 1)}
         for number in range(1, voters + 1):
             self.edit(NodeId(number), metadata=MemberState.VOTER)
         self.partitions: dict[int, PartitionMeta] = {}
         self.quorum = QuorumState(is_automatic=True)
         self.dead: set[NodeId] = set()
+        self.unresponsive: set[NodeId] = set()
 
     def edit(self, node: NodeId, **fields: object) -> None:
         self.nodes[node] = replace(self.nodes[node], **fields)
@@ -65,13 +67,14 @@ class Cluster:
     def replace(self, node: NodeId) -> Plan:
         return plan_replacement(self._seen(), f"n{node}", [node], [f"{node:02x}"])
 
-    def remove(self, node: NodeId) -> Plan:
-        return plan_removal(self._seen(), [node], [f"{node:02x}"])
+    def remove(self, node: NodeId, **options: bool) -> Plan:
+        return plan_removal(self._seen(), [node], [f"{node:02x}"], **options)
 
     def _seen(self) -> Situation:
         detector = FailureDetector(self.nodes[N1].writer(N1), self.nodes)
-        view = View(ClusterMeta(1, "c", "00", 1, 2, 3), self.nodes, self.partitions, detector)
+        view = View(self.meta, self.nodes, self.partitions, detector)
         running, dead = frozenset(self.nodes.keys() - self.dead), frozenset(self.dead)
+        running -= self.unresponsive
         return Situation(view=view, quorum=self.quorum, running=running, dead=dead, now_ms=NOW_MS)
 
 
@@ -202,6 +205,31 @@ def test_removal_warns_if_no_further_node_may_fail() -> None:
     metadata, log = Cluster(3).remove(N3).warnings
     assert "only n1" in metadata and "writes will stop" in log
     assert Cluster(4).remove(N3).warnings == []
+
+
+def test_removal_of_the_last_spare_machine_must_be_accepted() -> None:
+    assert Cluster(5, copies=3).remove(N5).drain == [N5]
+    cluster = Cluster(4, copies=3)
+    with pytest.raises(MembershipRefused, match=r"copies --log 2.*--accept-no-spare"):
+        cluster.remove(N4)
+    plan = cluster.remove(N4, accepts_no_spare=True)
+    assert plan.drain == [N4] and "writes will stop" in plan.warnings[0]
+    cluster.nodes[N4] = membership.begin_leave(cluster.nodes[N4], NOW_MS)
+    assert cluster.remove(N4).waiting == ["the drain to finish"]
+
+
+def test_last_spare_machine_can_be_removed_once_it_is_dead() -> None:
+    cluster = Cluster(4, copies=3)
+    cluster.unresponsive = {N4}
+    assert cluster.remove(N4) == Plan(waiting=["n4 to respond or be declared dead"])
+    cluster.dead = {N4}
+    assert cluster.remove(N4).drain == [N4]
+
+
+def test_engine_process_is_not_a_spare_machine() -> None:
+    cluster = Cluster(4, copies=3)
+    cluster.edit(N4, host="n3")
+    assert cluster.remove(N4).drain == [N4]
 
 
 def test_empty_replacement_does_not_count_as_a_copy_of_the_tables() -> None:

@@ -35,7 +35,9 @@ class CopyingCluster(ChangingCluster):
             self.machines.remove(machine)
         await self.until(self._has_leaders, "the three survivors lead every partition")
         for machine in lost:
-            await self._drive(Change(name=machine.name, is_removal=True))
+            # Dead machines can be removed with or without the override.
+            accepts = machine.name > lost[0].name
+            await self._drive(Change(name=machine.name, is_removal=True, accepts_no_spare=accepts))
         await self._drive(Copies(log=2, tables=self.luck.choice((2, 3))))
         self.registers.is_unreliable = False
         await self._check_logs()
