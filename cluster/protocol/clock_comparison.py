@@ -24,6 +24,8 @@ CLOCK_READINGS = 4
 # A smaller change in a peer's clock waits for the next tick, because comparing all clocks for every
 # report would take quadratic time.
 CLOCK_JUMP_MS = 500
+# How long a process that was paused may take to read the heartbeats that have queued up.
+CLOCK_BACKLOG_MS = 10_000
 
 
 class Median(msgspec.Struct, frozen=True):
@@ -47,6 +49,8 @@ class ClockComparison:
         self._me = me
         self._readings: dict[NodeId, deque[int]] = {}
         self._wrong: set[NodeId] = set()
+        self._read_at_ms: int | None = None
+        self._resumed_at_ms: int | None = None
 
     def set_members(self, nodes: Collection[NodeId]) -> None:
         """Forgets the clocks of peers that aren't in ``nodes``, and reassesses the others."""
@@ -56,11 +60,16 @@ class ClockComparison:
 
     def on_own_reading(self, now_ms: int, monotonic_ms: int) -> None:
         """Records a reading of this node's wall clock. Call this on every tick."""
+        self._detect_pause(monotonic_ms)
         self._readings[self._me] = deque([now_ms - monotonic_ms])
         self._judge()
 
     def on_reading(self, node: NodeId, sent_at_ms: int, monotonic_ms: int) -> None:
         """Records a reading of a peer's clock, given a message's send and arrival times."""
+        self._detect_pause(monotonic_ms)
+        if node in self._readings and self._has_backlog(monotonic_ms):
+            # Queued heartbeats would make all peers seem behind, and so outvote a correct clock.
+            return
         known = self._readings.setdefault(node, deque(maxlen=CLOCK_READINGS))
         before = max(known, default=None)
         known.append(sent_at_ms - monotonic_ms)
@@ -107,6 +116,15 @@ class ClockComparison:
         if not clocks:
             return None
         return Median(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2])
+
+    def _detect_pause(self, monotonic_ms: int) -> None:
+        if self._read_at_ms is not None and monotonic_ms - self._read_at_ms > CLOCK_ERROR_MS_MAX:
+            self._resumed_at_ms = monotonic_ms
+        self._read_at_ms = monotonic_ms
+
+    def _has_backlog(self, monotonic_ms: int) -> bool:
+        resumed_at_ms = self._resumed_at_ms
+        return resumed_at_ms is not None and monotonic_ms - resumed_at_ms < CLOCK_BACKLOG_MS
 
     def _clock(self, node: NodeId) -> int:
         """Estimates a node's wall clock, as an offset from this process's monotonic clock.

@@ -1,9 +1,11 @@
 """Tests which clocks count as wrong, and what nodes with such a clock may do."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from perdure.cluster.protocol.clock_comparison import (
+    CLOCK_BACKLOG_MS,
     CLOCK_ERROR_MS_MAX,
     CLOCK_READINGS,
     ClockComparison,
@@ -60,11 +62,32 @@ def test_clock_of_dead_node_still_counts() -> None:
 
 def test_late_messages_do_not_make_clock_wrong() -> None:
     clocks = compare(0, 0, 0)
+    for now_ms in range(0, 60_000, 1_000):
+        clocks.on_own_reading(now_ms, now_ms)
     for _ in range(CLOCK_READINGS - 1):
         clocks.on_reading(TWO, 0, 60_000)
     assert wrong(clocks) == []
     clocks.on_reading(TWO, 0, 60_000)
     assert wrong(clocks) == [2]
+
+
+@pytest.mark.parametrize("ticks_first", [False, True])
+def test_heartbeats_queued_during_a_pause_do_not_set_the_time_back(ticks_first: bool) -> None:
+    clocks = compare(0, 0, 0)
+    if ticks_first:
+        clocks.on_own_reading(30_000, 30_000)
+    for sent_at_ms in range(0, 3_000, 100):
+        clocks.on_reading(TWO, sent_at_ms, 30_000)
+        clocks.on_reading(THREE, sent_at_ms, 30_000)
+    assert (wrong(clocks), clocks.time_base_ms) == ([], 0)
+    clocks.on_reading(TWO, DAY_MS, 30_000 + CLOCK_BACKLOG_MS)
+    assert wrong(clocks) == [2]
+
+
+def test_clock_that_stood_still_during_a_pause_is_wrong_immediately() -> None:
+    clocks = compare(0, 0, 0)
+    clocks.on_own_reading(0, 30_000)
+    assert (wrong(clocks), clocks.time_base_ms) == ([1], 0)
 
 
 def test_corrected_clock_is_right_again() -> None:
