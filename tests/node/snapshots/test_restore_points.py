@@ -86,6 +86,11 @@ def test_downtime_can_be_restored_but_replaced_sets_cannot(chain: Chain) -> None
     assert not select_backup(chain.store, None, 4500).tail.may_lack_changes
 
 
+def test_whole_tail_can_be_restored_after_the_clock_was_set_back(chain: Chain) -> None:
+    add_set(chain, 9000, (LATER_CHAIN, 0), series_ms=2000)
+    assert (reached(chain, 5000), reached(chain, 6000)) == (5000, None)
+
+
 def test_damage_matters_only_before_the_time(chain: Chain) -> None:
     delete(chain, 3)
     assert (reached(chain, 1500), reached(chain, 2000)) == (1000, 2000)
