@@ -74,7 +74,8 @@ def _make_images(folder: Path) -> None:
 def _start(folder: Path) -> Manifests:
     say("starting three nodes")
     apply(pods.store(), pods.service("store", 8333))
-    apply(pods.deployment("greeter", pods.SERVICE), pods.service("greeter", 9080))
+    greeter = pods.deployment("greeter", pods.SERVICE, readinessProbe={"tcpSocket": {"port": 9080}})
+    apply(greeter, pods.service("greeter", 9080))
     manifests = Manifests(folder)
     manifests.create()
     wait_updated()
