@@ -1,9 +1,9 @@
 """Durable timers: each timer of a handler's event loop is a sleep command in the journal.
 
-asyncio compares timers by value, and hashes their due time. A handler's clock stands still, so many
-of its timers can share a due time. All but the first are therefore compared by identity, and their
-commands say so. Without that flag, equal timers run only one callback, as journals from releases
-up to 0.8.0 require.
+asyncio compares timers by value, and hashes their due time. Loop time doesn't advance while a
+handler runs, so many timers can share a due time. All but the first are compared by identity, and
+their commands carry a flag. Without it, equal timers run only one callback, as journals from
+releases up to 0.8.0 require.
 """
 
 import asyncio
