@@ -206,7 +206,7 @@ RECOVERY_RETRY_MS = 500
 TRIM_DELAY_MS = 600_000
 # The shortest delay that can be configured. By then every leader knows of a newly assigned replica.
 TRIM_NEW_REPLICA_MS = 10_000
-# A dead replica holds back trimming until the log reaches this size.
+# A dead replica and the trim delay hold back trimming until the log reaches this size.
 DEAD_REPLICA_LAG_BYTES_MAX = 16 * 1024 * MIB
 
 # --- Verifying the log --------------------------------------------------------------------------

@@ -35,7 +35,7 @@ import msgspec
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Nodes
 from perdure.core.invariant import invariant
-from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS
+from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
 
 # A dead replica prevents trimming for at most this long.
 DEAD_REPLICA_LAG_MS_MAX = 24 * 3_600_000
@@ -200,7 +200,9 @@ def _is_required(replica: ReplicaDurability) -> bool:
 class TrimCore:
     """The state machine that decides when and how far to trim one partition's log.
 
-    A record is trimmed only after it has been unneeded for the policy's trim delay.
+    A record is trimmed only after it has been unneeded for the policy's trim delay. Failovers and
+    restarts reset that delay, so a node in a crash loop could prevent trimming until every disk is
+    full. Once the log is too long, only the minimum delay applies.
     """
 
     def __init__(self, policy: TrimPolicy, trimmed_lsn: int) -> None:
@@ -231,8 +233,11 @@ class TrimCore:
             first_seen_ms = self._floors.pop()[0]
         if not self._floors or self._floors[-1][1] < floor:
             self._floors.append((first_seen_ms, floor))
+        delay_ms = self.policy.delay_ms
+        if _is_log_too_long(durability):
+            delay_ms = min(delay_ms, TRIM_NEW_REPLICA_MS)
         due = 0
-        while self._floors and now_ms - self._floors[0][0] >= self.policy.delay_ms:
+        while self._floors and now_ms - self._floors[0][0] >= delay_ms:
             due = self._floors[0][1]
             if len(self._floors) == 1:
                 break  # Keep the current floor, or its delay would restart.

@@ -19,7 +19,7 @@ from perdure.cluster.protocol.trim_policy import (
     trim_floor,
 )
 from perdure.core.invariant import InvariantViolation
-from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS
+from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
 
 NONE, REPLICAS, SNAPSHOT = DurabilityMode.NONE, DurabilityMode.REPLICAS, DurabilityMode.SNAPSHOT
 BALANCED, BOTH = DurabilityMode.BALANCED, DurabilityMode.BOTH
@@ -145,6 +145,15 @@ def test_unsound_object_store_stops_trimming() -> None:
     assert core.step(9 * TRIM_DELAY_MS, bad) is None
     assert core.step(9 * TRIM_DELAY_MS + 1, good) is None
     assert core.step(10 * TRIM_DELAY_MS + 1, good) == 50
+
+
+@pytest.mark.parametrize(("replicas", "trimmed"), [(ALIVE, None), (LONG, 50)])
+def test_new_leader_trims_an_oversized_log_after_the_minimum_delay(replicas, trimmed) -> None:
+    core = TrimCore(TrimPolicy(mode=BALANCED), trimmed_lsn=0)
+    known = Durability(committed_lsn=100, archived_lsn=50, replicas=replicas)
+    assert core.step(0, known) is None
+    assert core.step(TRIM_NEW_REPLICA_MS - 1, known) is None
+    assert core.step(TRIM_NEW_REPLICA_MS, known) == trimmed
 
 
 def test_zero_delay_trims_at_once() -> None:
