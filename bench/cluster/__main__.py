@@ -38,7 +38,11 @@ _IN_ZONES: dict[int, dict[str, ZonePart]] = {
     6: {"traffic": latency.traffic, "pause": latency.pause},
 }
 _COMPARED = ("round-trips", "commit")
-_ON_LOOPBACK = {"capacity": capacity.capacity, "overhead": capacity.overhead}
+_ON_LOOPBACK = {
+    "capacity": capacity.capacity,
+    "surge": capacity.surge,
+    "overhead": capacity.overhead,
+}
 _PARTS = [*(name for parts in _IN_ZONES.values() for name in parts), *_ON_LOOPBACK]
 _RESULTS = ROOT / "bench" / "results"
 
@@ -136,7 +140,7 @@ def _parse() -> argparse.Namespace:
     add("--trials", type=int, default=20, help="pause: how often a zone is cut off")
     sizes = ["3", "7", "12", "7x28"]
     add("--sizes", nargs="+", default=sizes, help="capacity: NODES or NODESxPARTITIONS")
-    add("--turns", type=int, default=3, help="capacity and overhead: turns per kind of call")
+    add("--turns", type=int, default=3, help="capacity, surge, overhead: turns per kind of call")
     add("--commit", default="369d2893", help="overhead: the commit to compare with (0.5.0)")
     add("--pairs", type=int, default=5, help="overhead: pairs of new clusters")
     options = parser.parse_args()

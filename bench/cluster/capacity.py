@@ -1,7 +1,7 @@
-"""CPU time per call in clusters without zones: by number of nodes, and against another commit.
+"""CPU time per call in clusters without zones: by size, in a surge, and against another commit.
 
 The two systems that are compared get their load in alternating turns, or at the same time if they
-are of the same size, so that changes in the machine's speed affect both.
+are equally fast, so that changes in the machine's speed affect both.
 """
 
 import argparse
@@ -14,7 +14,7 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.against import check_imports, export_commit, import_from
-from bench.cluster.clusters import INGRESS, Perdure, in_parallel
+from bench.cluster.clusters import INGRESS, Perdure, UnrelatedNodes, in_parallel
 from bench.cluster.rows import Row
 from bench.cluster.sites import Loopback
 from bench.loadgen import Load, drive_together
@@ -26,6 +26,10 @@ from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
 _CAPACITY_MIN = {3: 1.5, 7: 3.2, 12: 5.0}
 _OVERHEAD_PERCENT_MAX = 3
+_SURGE_RATIO_MAX = 2.3
+_SURGE_CLIENTS_PER_NODE = 100
+_SURGE_CALLS_PER_NODE = 1_000
+_SHARED_CORES = Path(__file__).with_name("shared_cores")
 _CLIENTS_PER_NODE = 40  # They share one connection.
 _CALLS_PER_NODE = 600
 _SINGLE_NODE_CALLS = 1_800
@@ -46,20 +50,20 @@ class _Turn(NamedTuple):
     seconds: float
     connections: int
 
-    def busiest_ms(self, idle: "_Turn") -> float:
-        """Returns the busiest node's CPU time per call, less what the node uses while idle."""
+    def nodes_ms(self, idle: "_Turn") -> list[float]:
+        """Returns each node's CPU time per call, less what the node uses while idle."""
         share = self.seconds / idle.seconds
         pairs = zip(self.cpu_ms, idle.cpu_ms, strict=True)
-        return max(used - resting * share for used, resting in pairs) / self.calls
+        return [(used - resting * share) / self.calls for used, resting in pairs]
 
     def busiest_per_worker_ms(self, idle: "_Turn") -> float:
-        """Returns ``busiest_ms`` relative to the workers' CPU time per call.
+        """Returns the busiest node's CPU time per call, relative to the workers'.
 
         Workers do the same work in every cluster. So the ratio cancels out the slowdown of all
         processes when many of them share a few cores.
         """
         workers_ms = self.workers_ms - idle.workers_ms * self.seconds / idle.seconds
-        return self.busiest_ms(idle) / (workers_ms / self.calls)
+        return max(self.nodes_ms(idle)) / (workers_ms / self.calls)
 
 
 def capacity(work: Path, options: argparse.Namespace) -> Iterator[Row]:
@@ -73,6 +77,22 @@ def capacity(work: Path, options: argparse.Namespace) -> Iterator[Row]:
             with closing(Perdure(work, Loopback(int(nodes)), env)) as cluster:
                 cluster.launch()
                 yield from _compare(single, cluster, options.turns)
+
+
+def surge(work: Path, options: argparse.Namespace) -> Iterator[Row]:
+    """Compares a cluster with unrelated nodes when all nodes go from idle to saturated."""
+    env = {"PYTHONPATH": str(_SHARED_CORES)}
+    with (
+        closing(Perdure(work, Loopback(3), env)) as cluster,
+        closing(UnrelatedNodes(work, Loopback(3), env)) as unrelated,
+    ):
+        for system in (cluster, unrelated):
+            system.launch()
+            _take_turn(system, _WARM_UP_CALLS)
+        ratios = [_surge_ms(cluster) / _surge_ms(unrelated) for _ in range(options.turns)]
+    what = "three nodes in a surge: CPU per call, relative to unrelated nodes"
+    note = f"by turn: {' '.join(f'{ratio:.2f}' for ratio in ratios)}"
+    yield Row(what, median(ratios), _SURGE_RATIO_MAX, note=note)
 
 
 def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
@@ -118,7 +138,7 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
             corrected.append(
                 one.busiest_per_worker_ms(single_idle) / many.busiest_per_worker_ms(idle)
             )
-            plain.append(one.busiest_ms(single_idle) / many.busiest_ms(idle))
+            plain.append(max(one.nodes_ms(single_idle)) / max(many.nodes_ms(idle)))
         yield Row(
             f"{title}: capacity {_kind(has_key)}, single nodes",
             median(corrected),
@@ -133,6 +153,13 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
     yield Row(f"{title}: idle CPU of the busiest node, % of a core", percent)
 
 
+def _surge_ms(system: Perdure) -> float:
+    """Lets the nodes become idle, and returns their total CPU time per call in a surge."""
+    idle = _rest(system)
+    turn = _take_turn(system, _SURGE_CALLS_PER_NODE, clients=_SURGE_CLIENTS_PER_NODE)
+    return sum(turn.nodes_ms(idle))
+
+
 def _count_forwarding(cluster: Perdure) -> int:
     """Returns how many leaders place a call without a key in another node's partition."""
     leaders = [row["leader"] for row in cluster.read_partitions()]
@@ -144,7 +171,9 @@ def _count_forwarding(cluster: Perdure) -> int:
     return sum(map(is_forwarded, set(leaders)))
 
 
-def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> _Turn:
+def _take_turn(
+    cluster: Perdure, calls_per_node: int, has_key: bool = False, clients: int = _CLIENTS_PER_NODE
+) -> _Turn:
     """Sends the same number of calls to every node."""
     run = time.monotonic_ns()
     loads = [
@@ -153,7 +182,7 @@ def _take_turn(cluster: Perdure, calls_per_node: int, has_key: bool = False) -> 
             "/Bench/steps",
             _STEPS,
             calls_per_node,
-            _CLIENTS_PER_NODE,
+            clients,
             deadline_s=120.0,
             idempotency_key=f"{run}-{address}-{{n}}" if has_key else "",
             host=address,

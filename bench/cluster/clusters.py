@@ -169,7 +169,7 @@ class Perdure(Cluster):
         for node in self.nodes:
             self.start(node)
         self._wait_serving()
-        if len(self.nodes) > 1:
+        if self._is_clustered():
             self._wait_stable(self._read_balanced, _STABLE_SECONDS)
 
     def start(self, node: str) -> None:
@@ -180,7 +180,7 @@ class Perdure(Cluster):
             "PERDURE_BASE_DIR": str(self.folder / node),
             "PERDURE_ADMIN__ACCESS": "open",
         }
-        if len(self.nodes) > 1:
+        if self._is_clustered():
             members = (f"{name}={addresses[name]}:{_FABRIC}" for name in self.nodes[:_MEMBERS])
             env |= {
                 "PERDURE_CLUSTER__MEMBERS": ", ".join(members),
@@ -215,6 +215,9 @@ class Perdure(Cluster):
         for node in self.nodes:
             self.wait(partial(check, node))
 
+    def _is_clustered(self) -> bool:
+        return len(self.nodes) > 1
+
     def _read_balanced(self) -> list[int]:
         """Returns the epochs of all partitions, or fails if they aren't spread evenly yet."""
         status = self.request(self.nodes[0], ADMIN, "/perdure/cluster").body
@@ -224,6 +227,13 @@ class Perdure(Cluster):
         if is_moving or not is_complete or max(leads) - min(leads) > 1:
             raise BenchFailed(f"the cluster isn't balanced; its nodes lead {leads} partitions")
         return [row["epoch"] for row in rows]
+
+
+class UnrelatedNodes(Perdure):
+    """Single nodes that don't form a cluster, as a baseline for its cost."""
+
+    def _is_clustered(self) -> bool:
+        return False
 
 
 class Reference(Cluster):
