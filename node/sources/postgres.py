@@ -15,12 +15,11 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import msgspec
-
 from perdure.core.limits import SOURCE_BYTES_PER_BATCH, SOURCE_HELD_RECORDS_MAX
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceRecord, SourceUnavailable
+from perdure.node.sources.outbox_records import Row, read_row
 from perdure.node.sources.settings import revealed, split_sink, split_source
 
 if TYPE_CHECKING:  # an optional dependency, imported lazily
@@ -65,18 +64,6 @@ class RowId(NamedTuple):
 
     id: int
     created_us: int
-
-
-class Row(NamedTuple):
-    """An outbox row as returned by the database."""
-
-    id: int
-    created_us: int
-    key: str | bytes | None
-    input: str | bytes | None
-    headers: str | bytes | None
-    # If not empty, the reason why the row's text columns couldn't be decoded.
-    problem: str = ""
 
 
 class _Unreadable(SourceUnavailable):
@@ -345,37 +332,6 @@ class Outbox:
             async for _ in self._connections[1].notifies():
                 self._news.set()
         self._news.set()
-
-
-def read_row(row: Row) -> SourceRecord:
-    """Converts an outbox row to a source record.
-
-    An invalid row doesn't raise an error. The record's ``problem`` field gives the reason instead.
-    """
-    headers, problem = tuple[tuple[str, str], ...](), row.problem
-    if not row.created_us:
-        problem = "its created_at isn't between 1970 and 9999"
-    elif not problem:
-        try:
-            headers = _headers(row.headers)
-        except (msgspec.MsgspecError, RecursionError) as error:
-            problem = f"its headers can't be read: {error}"
-    return SourceRecord(
-        f"{row.id}@{row.created_us}",
-        row.key.encode() if isinstance(row.key, str) else row.key,
-        row.input.encode() if isinstance(row.input, str) else row.input,
-        headers,
-        row.created_us // 1000,
-        problem,
-    )
-
-
-def _headers(text: str | bytes | None) -> tuple[tuple[str, str], ...]:
-    """Parses the JSON ``headers`` column, ignoring values that aren't strings."""
-    decoded = msgspec.json.decode(text) if text else None
-    if not isinstance(decoded, dict):
-        return ()
-    return tuple((name, value) for name, value in decoded.items() if isinstance(value, str))
 
 
 def _text(error: "Error") -> str:
