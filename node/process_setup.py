@@ -32,6 +32,8 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES_MAX = 128 * MIB
 _SEPARATE_BYTES_MIN = 32 * MIB  # glibc's maximum; larger buffers are unmapped when freed
 _TRIM_SECONDS = 10.0
+# A full collection skips the objects frozen at startup, and usually takes about 10 ms.
+_COLLECT_SECONDS = 60.0
 _GROWTH_BYTES_MIN = 32 * MIB
 _MEMORY = "/proc/self/statm"
 
@@ -85,7 +87,7 @@ def set_up_enums() -> None:
 
 
 class HeapTrimmer:
-    """Periodically returns freed memory to the system."""
+    """Periodically collects garbage, and returns freed memory to the system."""
 
     def __init__(self) -> None:
         self._trim: Callable[[int], int] | None = None
@@ -96,19 +98,34 @@ class HeapTrimmer:
         self._start_bytes = _anonymous_bytes() if self._trim is not None else 0
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Calls ``trim_if_grown`` periodically for as long as the loop runs."""
-
-        def check() -> None:
-            self.trim_if_grown()
-            loop.call_later(_TRIM_SECONDS, check)
-
+        """Calls ``collect`` and ``trim_if_grown`` periodically for as long as the loop runs."""
+        _repeat(loop, _COLLECT_SECONDS, self.collect)
         if self._trim is not None:
-            loop.call_later(_TRIM_SECONDS, check)
+            _repeat(loop, _TRIM_SECONDS, self.trim_if_grown)
+
+    def collect(self) -> None:
+        """Frees unreachable reference cycles of any age, and releases free heap memory.
+
+        Closed connections and ended leadership terms leave such cycles. Python schedules its own
+        collections by counting objects, not bytes, and a TLS connection holds 300 KB in a few dozen
+        objects. With ``GC_THRESHOLDS``, a long-lived one could stay in memory for weeks.
+        """
+        gc.collect()
+        if self._trim is not None:
+            self._trim(0)
 
     def trim_if_grown(self) -> None:
         """Releases free heap memory if the process has grown substantially since startup."""
         if self._trim is not None and _anonymous_bytes() > self._start_bytes + _GROWTH_BYTES_MIN:
             self._trim(0)
+
+
+def _repeat(loop: asyncio.AbstractEventLoop, seconds: float, action: Callable[[], None]) -> None:
+    def run() -> None:
+        action()
+        loop.call_later(seconds, run)
+
+    loop.call_later(seconds, run)
 
 
 def _anonymous_bytes() -> int:

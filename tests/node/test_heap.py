@@ -73,3 +73,33 @@ def test_freed_buffers_are_kept_until_the_heap_is_trimmed() -> None:
     used, kept, trimmed = map(int, done.stdout.split())
     assert kept > used - 10_000_000
     assert trimmed < used - 50_000_000
+
+
+_CYCLES = """
+import asyncio, gc
+from tests.simulator.environment.loop import run
+from perdure.node.process_setup import (
+    HeapTrimmer, _anonymous_bytes, set_up_heap, tune_garbage_collection
+)
+
+async def main(loop):
+    HeapTrimmer().start(loop)
+    for _ in range(2):
+        cycle = [b"x" * 20_000_000]
+        cycle.append(cycle)
+        gc.collect()  # moves it to the oldest generation
+        del cycle
+        used = _anonymous_bytes()
+        await asyncio.sleep(61)
+        print(used - _anonymous_bytes())
+
+assert set_up_heap()
+tune_garbage_collection()
+run(1, main)
+"""
+
+
+def test_old_reference_cycles_are_released_every_minute(pytestconfig: pytest.Config) -> None:
+    output = subprocess.check_output([sys.executable, "-c", _CYCLES], cwd=pytestconfig.rootpath)
+    first, second = map(int, output.split())
+    assert min(first, second) > 15_000_000
