@@ -357,13 +357,13 @@ class Leader:
                 f"this node isn't leading partition {self._processor.partition}: retry shortly"
             )
         check_waiting(self._processor.store, invocation)
-        waiters = self.waiters.setdefault(invocation, {})
         ticket = object()
-        waiters[ticket] = waiter
+        self.waiters.setdefault(invocation, {})[ticket] = waiter
 
         def forget() -> None:
-            waiters.pop(ticket, None)
-            if not waiters and self.waiters.get(invocation) is waiters:
+            # A waiter may refer to this function, so capturing the dict would create a cycle.
+            waiters = self.waiters.get(invocation, {})
+            if waiters.pop(ticket, None) is not None and not waiters:
                 del self.waiters[invocation]
 
         return forget

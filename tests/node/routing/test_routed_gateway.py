@@ -1,6 +1,8 @@
 """Tests how requests reach the leader of a partition while leaders change."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -396,6 +398,35 @@ def test_call_during_handover_goes_to_next_leader() -> None:
         await deposed.host.close()
 
     on_sim(check)
+
+
+def test_waiting_on_a_local_leader_leaves_no_cycle() -> None:
+    async def check(harness: FabricHarness) -> None:
+        remote = await RemoteLeader.start(harness)
+        partitions, fabric = remote.life.host.partitions, remote.leader_member.fabric
+        gateway = RoutedGateway(TWO, partitions, PARTITIONS, Leaders(), fabric)
+        received = await remote.wait_for_distant_result()
+        invocation, results = remote.node.requests[0].command.id, []
+
+        def waiter(result: object) -> None:
+            results.append(result)
+
+        gateway.wait(invocation, waiter)
+        reference = weakref.ref(waiter)
+        del waiter
+        gateway.propose(
+            Kill(invocation), partition_key_of(invocation), received.append, received.append
+        )
+        await until(lambda: results)
+        assert reference() is None
+        await gateway.aclose()
+        await remote.close()
+
+    gc.disable()
+    try:
+        on_sim(check)
+    finally:
+        gc.enable()
 
 
 def test_request_rejected_by_deposed_leader_goes_to_next() -> None:
