@@ -101,6 +101,8 @@ class S3Store:
         self._prefix = f"{options.prefix}/" if options.prefix else ""
         self._lock = threading.Lock()
         self._clients: dict[tuple[int, int], Any] = {}
+        # The clients share a session, because each session loads its own 13 MB of API definitions.
+        self._session: Any = None
         self._credentials: _Credentials | None = None
 
     def get(self, key: str) -> StoredObject | None:
@@ -295,7 +297,7 @@ class S3Store:
     def _reload_credentials(self) -> None:
         """Discards the cached clients if the credentials file has changed.
 
-        boto3 reads the file only once. Creating a client costs 200 ms and several MiB, so the
+        boto3 reads the file only once. A new session and client cost 200 ms and 13 MB, so the
         clients are kept as long as the credentials are the same.
         """
         from botocore.exceptions import BotoCoreError
@@ -305,6 +307,7 @@ class S3Store:
                 self._make_session()
             ):
                 self._clients.clear()
+                self._session = None
 
     def _unavailable(self, error: Exception) -> ObjectStoreUnavailable:
         return ObjectStoreUnavailable(
@@ -322,7 +325,7 @@ class S3Store:
         try:
             from botocore.config import Config
 
-            session = self._make_session()
+            session = self._session or self._make_session()
         except ImportError as error:
             raise ObjectStoreRefused(_NO_LIBRARY) from error
         options = self._options
@@ -340,6 +343,7 @@ class S3Store:
         client = session.client("s3", endpoint_url=options.endpoint_url, config=config)
         # botocore's TCP keepalive option leaves the default two-hour delay before the first probe.
         client._endpoint.http_session._socket_options.extend(keep_alive_options())
+        self._session = session
         return client
 
     def _make_session(self) -> Any:

@@ -446,6 +446,17 @@ def test_unreachable_s3_store_is_unavailable(monkeypatch: pytest.MonkeyPatch) ->
         store.put("k", b"", ABSENT)
 
 
+@pytest.mark.slow
+def test_retries_reuse_the_loaded_api_definitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    statuses = iter([503, 204])
+    with server_responding(lambda _: next(statuses)) as store:
+        store.delete("k")
+    first, second = (client.meta.service_model.metadata for client in store._clients.values())
+    assert first is second
+
+
 def test_missing_boto3_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "botocore.exceptions", None)
     with pytest.raises(ObjectStoreRefused, match=r"perdure\[s3\]"):
