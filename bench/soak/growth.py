@@ -1,8 +1,10 @@
-"""Samples of resource usage, and the report of how fast each column grows."""
+"""Samples of resource usage, and the report of how each column grows."""
 
-from statistics import linear_regression
+from itertools import chain, pairwise
 
 from bench.footprint import Footprint
+
+_PERIODS = 6
 
 Sample = dict[str, float]
 """Values by column, always including ``minute``. A node that is down has no values."""
@@ -18,12 +20,21 @@ def footprint_columns(name: str, footprint: Footprint) -> Sample:
 
 
 def report_growth(samples: list[Sample]) -> None:
-    """Prints ranges and slopes for the second half of a run, when caches have filled."""
-    samples = samples[len(samples) // 2 :]
-    title = f"minutes {samples[0]['minute']:.0f} to {samples[-1]['minute']:.0f}"
-    print(f"\n{title:<28}{'lowest':>10}{'highest':>10}{'slope per hour':>16}")
+    """Prints each column's minimum in successive periods of the run, and its overall peak.
+
+    Garbage and log records are released in bursts, so a fitted slope would depend on when the run
+    ends. A leak raises the minimum in every period, whereas a cache levels off.
+    """
+    count = min(_PERIODS, len(samples))
+    bounds = [len(samples) * number // count for number in range(count + 1)]
+    periods = [samples[start:end] for start, end in pairwise(bounds)]
+    print()
+    _print_row("lowest from minute", [f"{each[0]['minute']:.1f}" for each in periods], "peak")
     for name in dict.fromkeys(name for sample in samples for name in sample if name != "minute"):
-        hours = [sample["minute"] / 60 for sample in samples if name in sample]
-        values = [sample[name] for sample in samples if name in sample]
-        slope = f"{linear_regression(hours, values).slope:+.1f}" if len(values) > 1 else "unknown"
-        print(f"{name:<28}{min(values):10.1f}{max(values):10.1f}{slope:>16}")
+        values = [[sample[name] for sample in period if name in sample] for period in periods]
+        lowest = [f"{min(each):.1f}" if each else "-" for each in values]
+        _print_row(name, lowest, f"{max(chain(*values)):.1f}")
+
+
+def _print_row(title: str, lowest: list[str], peak: str) -> None:
+    print(f"{title:<28}", *(f"{cell:>9}" for cell in (*lowest, peak)))
