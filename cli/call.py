@@ -6,17 +6,24 @@ The call is submitted as a send, because only a send returns the invocation's ID
 import json
 import shlex
 import sys
+from contextlib import suppress
 from http import HTTPStatus
 
 import click
 from click.core import ParameterSource
 
 from perdure.cli.admin_client import AdminClient, Document, RawBody, path_to, rows_of
-from perdure.cli.call_input import encode_input, input_error
+from perdure.cli.call_input import encode_input, fetch_handlers, input_error
 from perdure.cli.call_progress import follow
 from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED, INTERRUPTED
-from perdure.cli.options import CliContext, admin_options, idempotency_key_option, identifier
+from perdure.cli.options import (
+    CliContext,
+    CommandWithNumbers,
+    admin_options,
+    idempotency_key_option,
+    identifier,
+)
 from perdure.cli.output import emit_json, plain, print_error, print_message
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import NodeUnreachable
@@ -25,7 +32,7 @@ from perdure.proto.automatic_keys import make_key
 _INGRESS = "/perdure/call"
 
 
-@click.command()
+@click.command(cls=CommandWithNumbers)
 @click.argument("target", metavar="SERVICE[/KEY]/HANDLER", required=False)
 @click.argument("arguments", metavar="[NAME=VALUE...|JSON|-]", nargs=-1)
 @click.option("--send", is_flag=True, help="Print the invocation's id instead of waiting.")
@@ -60,8 +67,9 @@ def call(
     if attach is not None:
         if target or send or idempotency_key:
             raise click.UsageError("--attach doesn't accept a handler, --send or --idempotency-key")
-        context.client.get(path_to("/perdure/invocations", attach), {"limit": "1"})  # must exist
-        _await_result(context, attach)
+        invocation = context.client.get(path_to("/perdure/invocations", attach), {"limit": "1"})
+        name = f"{invocation.get('service')}/{invocation.get('handler')}"
+        _await_result(context, attach, fetch_handlers(context.client).get(name, {}))
         return
     handler, path = _find_handler(context.client, target or "")
     body = encode_input(handler, arguments)
@@ -85,7 +93,7 @@ def call(
     if send:
         context.emit({"invocation_id": id, "is_new": is_new}, lambda: click.echo(id))
     else:
-        _await_result(context, id)
+        _await_result(context, id, handler)
 
 
 def _find_handler(client: AdminClient, target: str) -> tuple[Document, str]:
@@ -128,7 +136,7 @@ def _submit(client: AdminClient, path: str, body: RawBody, key: str | None) -> t
     return plain(sent["invocationId"]), sent["status"] == "Accepted"
 
 
-def _await_result(context: CliContext, id: str) -> None:
+def _await_result(context: CliContext, id: str, handler: Document) -> None:
     flags = _connection_flags(context.client)
     subject = f"{id}{flags}"
     try:
@@ -154,22 +162,23 @@ def _await_result(context: CliContext, id: str) -> None:
         advice = f"perdure invocations describe {subject}"
         print_error(error.message, error.code or str(error.status), advice=advice)
         raise click.exceptions.Exit(FAILED) from None
-    _print_result(result, context.as_json)
+    _print_result(result, handler, context.as_json)
 
 
-def _print_result(result: bytes, as_json: bool) -> None:
-    try:
-        value = json.loads(result or b"null")
-    except ValueError:
-        text = result.decode(errors="backslashreplace")
-        if as_json:
-            emit_json(text)
-        elif sys.stdout.isatty():
-            click.echo(plain(text))
-        else:
-            click.echo(result, nl=False)
+def _print_result(result: bytes, handler: Document, as_json: bool) -> None:
+    # The description is a media type only if there is no JSON schema.
+    description = str(handler.get("output_description", ""))
+    if "output_json_schema" in handler or "/" not in description or "json" in description:
+        with suppress(ValueError, RecursionError):  # for example, the result is encrypted
+            emit_json(json.loads(result or b"null"))
+            return
+    text = result.decode(errors="backslashreplace")
+    if as_json:
+        emit_json(text)
+    elif sys.stdout.isatty():
+        click.echo(plain(text))
     else:
-        emit_json(value)
+        click.echo(result, nl=False)
 
 
 def _connection_flags(client: AdminClient) -> str:

@@ -4,31 +4,25 @@ Names and basic types are checked before anything is sent, because a handler ign
 optional argument, and an invalid input uses up its workflow key or idempotency key.
 """
 
+import json
+import os
 import re
 import sys
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import cast
 from urllib.parse import unquote
 
 import click
 import msgspec
 
-from perdure.cli.admin_client import Document, RawBody
-from perdure.cli.output import plain
+from perdure.cli.admin_client import AdminClient, Document, RawBody, rows_of
+from perdure.cli.input_schema import JSON_TYPES, InputSchema, Schema, UnknownName
+from perdure.cli.output import plain, print_warning
+from perdure.proto.definition_stamps import PREVIOUS_METADATA
 
-Schema = dict[str, Any]
-
+TOO_DEEP = "the JSON is nested too deeply"
 _ASSIGNMENT = re.compile(r"([\w.-]+)=(.*)", re.DOTALL)
-_JSON_TYPES: dict[type, str] = {
-    str: "string",
-    int: "integer",
-    float: "number",
-    bool: "boolean",
-    list: "array",
-    dict: "object",
-    type(None): "null",
-}
-_DEPTH_MAX = 8  # a schema's references may be circular
+_WARNINGS_MAX = 10
 
 
 def encode_input(handler: Document, words: Sequence[str]) -> RawBody:
@@ -42,7 +36,47 @@ def encode_input(handler: Document, words: Sequence[str]) -> RawBody:
         content = signature.encode(words)
     except ValueError as error:
         raise input_error(handler, str(error)) from error
+    if "json" in signature.content_type:
+        check_input(handler, content)
     return RawBody(content, {"content-type": signature.content_type} if content else {})
+
+
+def check_input(handler: Document, content: bytes) -> None:
+    """Warns of the names in a JSON input that ``handler`` doesn't declare.
+
+    They aren't all errors, because a payload such as a webhook's often has more fields than its
+    handler needs, and a previous definition may accept other names than the current one.
+
+    Raises:
+        click.UsageError: A name looks like a misspelling of an absent one, or the input is nested
+            too deeply.
+    """
+    try:
+        unknown = _Signature(handler).find_unknown(json.loads(content))
+    except RecursionError:
+        raise click.UsageError(TOO_DEEP) from None
+    except ValueError:  # the input may be empty, or encoded with the handler's codec
+        return
+    has_previous = PREVIOUS_METADATA in cast(Document, handler.get("metadata", {}))
+    unknown.sort(key=lambda each: each.intended is None)
+    for name in unknown[:_WARNINGS_MAX]:
+        problem = f"unknown argument {name.path!r}"
+        if name.intended is not None:
+            problem += f" (did you mean {name.intended!r}?)"
+            if not has_previous:
+                raise input_error(handler, problem)
+        print_warning(f"{handler['name']} may ignore the {problem}")
+    if len(unknown) > _WARNINGS_MAX:
+        print_warning(f"the input has {len(unknown)} unknown arguments in all")
+
+
+def fetch_handlers(client: AdminClient) -> dict[str, Document]:
+    """Returns the descriptions of all registered handlers, by ``Service/handler``."""
+    return {
+        f"{service['name']}/{handler['name']}": handler
+        for service in rows_of(client.get("/services"), "services")
+        for handler in rows_of(service, "handlers")
+    }
 
 
 def input_error(handler: Document, problem: str) -> click.UsageError:
@@ -52,26 +86,33 @@ def input_error(handler: Document, problem: str) -> click.UsageError:
 
 
 def json_type(text: str) -> str | None:
-    """Returns the schema type of a JSON value, or None if ``text`` isn't valid JSON."""
+    """Returns the schema type of a JSON value, or None if ``text`` isn't valid JSON.
+
+    Raises:
+        click.UsageError: The value is nested too deeply.
+    """
     try:
-        return _JSON_TYPES[type(msgspec.json.decode(text))]
+        return JSON_TYPES[type(msgspec.json.decode(text))]
     except msgspec.DecodeError:
         return None
+    except RecursionError:
+        raise click.UsageError(TOO_DEEP) from None
 
 
 class _Signature:
     """The input that a handler accepts."""
 
     def __init__(self, handler: Document) -> None:
-        schema = handler.get("input_json_schema")
-        self._root: Schema = schema if isinstance(schema, dict) else {}
-        models = [each for each in self._variants(self._root) if "properties" in each]
+        self._schema = InputSchema(handler.get("input_json_schema"))
+        self._root = self._schema.root
+        models = [each for each in self._schema.variants(self._root) if "properties" in each]
         self._model = models[0] if len(models) == 1 else {}
         self._fields: Schema = self._model.get("properties", {})
         # A lone parameter is sent without its name, which only perdure's SDK registers.
         declared = cast(dict[str, str], handler.get("metadata", {})).get("perdure.input", "")
         names = declared.partition(":")[0]
-        self._parameter = "" if "," in names else unquote(names)
+        self._has_several = "," in names
+        self._parameter = "" if self._has_several else unquote(names)
         accepted = "" if self._root else str(handler["input_description"])
         self._is_empty = accepted == "none" or bool(declared and not names)
         self.content_type = "application/json"
@@ -103,7 +144,7 @@ class _Signature:
             if words[0] == "-":
                 return sys.stdin.buffer.read()
             if "json" not in self.content_type:
-                return words[0].removeprefix(self._parameter and f"{self._parameter}=").encode()
+                return os.fsencode(words[0].removeprefix(self._parameter and f"{self._parameter}="))
             if json_type(words[0]):
                 return words[0].encode()
         given = _parse_assignments(words)
@@ -118,11 +159,23 @@ class _Signature:
             }
         )
 
+    def find_unknown(self, value: object) -> list[UnknownName]:
+        schemas = [self._root]
+        # If only the first of several parameters is required, its value can be sent on its own.
+        required = self._model.get("required", ())
+        is_named = isinstance(value, dict) and not self._fields.keys().isdisjoint(value)
+        if self._has_several and len(required) == 1 and not is_named:
+            others = dict(self._fields)
+            first = others.pop(required[0])
+            if JSON_TYPES[type(value)] in self._schema.types(first):
+                schemas = [first, {"type": "object", "properties": others}]
+        return list(dict.fromkeys(self._schema.find_unknown(value, schemas)))
+
     def _check_names(self, given: dict[str, str]) -> None:
         if self._fields:
             accepts_others = bool(self._model.get("additionalProperties"))
         else:
-            accepts_others = "object" in (self._types(self._root) or {"object"})
+            accepts_others = "object" in (self._schema.types(self._root) or {"object"})
         if (unknown := given.keys() - self._fields.keys()) and not accepts_others:
             raise ValueError(f"unknown argument {min(unknown)!r}")
         if missing := [name for name in self._model.get("required", ()) if name not in given]:
@@ -130,8 +183,13 @@ class _Signature:
 
     def _encode_value(self, name: str, text: str, schema: object) -> bytes:
         """Reads ``text`` as JSON if that gives an accepted type, and otherwise as a string."""
-        types = self._types(schema) or set(_JSON_TYPES.values())
+        declared = self._schema.types(schema)
+        types = declared or set(JSON_TYPES.values())
         kind = json_type(text)
+        # pydantic declares a Decimal as a number or a string, and reads a number as a float.
+        is_decimal = declared - {"null"} == {"number", "string"}
+        if is_decimal and kind == "number" and repr(float(text)) != text:
+            return msgspec.json.encode(text)
         if kind in types or (kind == "integer" and "number" in types):
             return text.encode()
         if "string" not in types:
@@ -144,31 +202,8 @@ class _Signature:
 
     def _placeholder(self, schema: object) -> str:
         words = {"boolean": "true|false", "null": "null", "array": "[...]", "object": "{...}"}
-        types = sorted(words.get(each, each.upper()) for each in self._types(schema))
+        types = sorted(words.get(each, each.upper()) for each in self._schema.types(schema))
         return "|".join(types) or "VALUE"
-
-    def _types(self, schema: object) -> set[str]:
-        """Returns the JSON types that a schema accepts, or an empty set if it doesn't say."""
-        types = set[str]()
-        for variant in self._variants(schema):
-            values = [variant["const"]] if "const" in variant else variant.get("enum", ())
-            declared = variant.get("type") or [_JSON_TYPES[type(each)] for each in values]
-            if not declared:
-                return set()
-            types.update([declared] if isinstance(declared, str) else declared)
-        return types
-
-    def _variants(self, schema: object, depth: int = 0) -> list[Schema]:
-        """Resolves a schema's references, and splits its unions into their members."""
-        if not isinstance(schema, dict) or depth == _DEPTH_MAX:
-            return [{}]
-        members = schema.get("anyOf") or schema.get("oneOf")
-        if "$ref" in schema:
-            definitions = self._root.get("$defs") or self._root.get("definitions", {})
-            members = [definitions.get(schema["$ref"].rpartition("/")[2])]
-        if not members:
-            return [schema]
-        return [variant for each in members for variant in self._variants(each, depth + 1)]
 
 
 def _parse_assignments(words: Sequence[str]) -> dict[str, str]:

@@ -6,11 +6,17 @@ import click
 
 from perdure.cli.admin_client import RawBody, path_to
 from perdure.cli.call_input import json_type
-from perdure.cli.options import CliContext, admin_options, idempotency_key_option, identifier
+from perdure.cli.options import (
+    CliContext,
+    CommandWithNumbers,
+    admin_options,
+    idempotency_key_option,
+    identifier,
+)
 from perdure.cli.output import format_json, print_message
 
 
-@click.command()
+@click.command(cls=CommandWithNumbers)
 @click.argument("invocation_id", metavar="ID", type=identifier)
 @click.argument("name", type=identifier)
 @click.argument("value", metavar="[JSON]", required=False)

@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -36,6 +37,7 @@ ADMIN_URL_HELP = (
 )
 _TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN")
 _TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
+_NEGATIVE_NUMBER = re.compile(r"-\d[\d.eE+-]*")
 
 
 class CommandGroup(click.Group):
@@ -59,6 +61,18 @@ class CommandGroup(click.Group):
             formatter.write_dl(
                 [(name, _first_paragraph(command.help)) for name, command in self.commands.items()]
             )
+
+
+class CommandWithNumbers(click.Command):
+    """A command that reads ``-5`` as an argument, but still rejects unknown options."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        numbers = {word for word in args if _NEGATIVE_NUMBER.fullmatch(word)}
+        if numbers and not ctx.resilient_parsing:
+            # This trial raises the usual error for any other unknown option.
+            self.make_parser(ctx).parse_args(["0" if word in numbers else word for word in args])
+            ctx.ignore_unknown_options = True
+        return super().parse_args(ctx, args)
 
 
 def identifier(text: str) -> str:

@@ -4,13 +4,17 @@ import json
 import tomllib
 from collections.abc import Iterable
 from datetime import date, datetime, time
+from decimal import Decimal
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
 import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
+from perdure.cli.call_input import TOO_DEEP, check_input, fetch_handlers
 from perdure.cli.completion import complete_file
+from perdure.cli.errors import AdminApiError
 from perdure.cli.options import (
     CliContext,
     CommandGroup,
@@ -216,6 +220,7 @@ def put(
         document["from"] = start
     if body is not None:
         document["input"] = _json(body)
+    _check_inputs(context, [document])
     changed = context.client.request("PUT", path_to(_AT, name), document).document
 
     def show() -> None:
@@ -313,6 +318,7 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     affected.
     """
     wanted = _read_schedules(file, is_pruning=prune)
+    _check_inputs(context, wanted.values())
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
     surplus = [str(row["name"]) for row in known if row["name"] not in wanted] if prune else []
     # Validate every schedule with a dry run first, so that an error in the file changes nothing.
@@ -335,6 +341,24 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     )
     if dry_run:
         print_message("Nothing was changed.")
+
+
+def _check_inputs(context: CliContext, definitions: Iterable[Document]) -> None:
+    """Checks the names in the schedules' inputs. The node validates everything else."""
+    structured = [each for each in definitions if isinstance(each.get("input"), dict | list)]
+    if not structured:
+        return
+    try:
+        handlers = fetch_handlers(context.client)
+    except AdminApiError as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        print_warning("the input's names weren't checked, which requires the `look` permission")
+        return
+    for definition in structured:
+        path = str(definition.get("call")).strip("/").split("/")
+        if handler := handlers.get(f"{path[0]}/{path[-1]}"):
+            check_input(handler, json.dumps(definition["input"]).encode())
 
 
 def _read_all(context: CliContext, prefix: str) -> Iterable[Document]:
@@ -383,11 +407,20 @@ def _text(value: object) -> str:
 
 def _json(text: str) -> object:
     try:
-        return json.loads(text)
+        return json.loads(text, parse_float=_parse_float)
+    except RecursionError:
+        raise click.UsageError(TOO_DEEP) from None
     except ValueError as error:
         raise click.UsageError(
             f"--input is not valid JSON ({error}). Strings need quotes: --input '\"hello\"'"
         ) from error
+
+
+def _parse_float(text: str) -> float:
+    number = float(text)
+    if Decimal(repr(number)) != Decimal(text):
+        print_warning(f"{text} is rounded to {number}. Write a Decimal as a string")
+    return number
 
 
 def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
@@ -405,8 +438,12 @@ def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
             "comment in a TOML file, or {} in a JSON file"
         )
     try:
-        is_json = file.suffix.lower() == ".json"
-        found: Any = json.loads(text, object_pairs_hook=_merge) if is_json else tomllib.loads(text)
+        if file.suffix.lower() == ".json":
+            found: Any = json.loads(text, object_pairs_hook=_merge, parse_float=_parse_float)
+        else:
+            found = tomllib.loads(text, parse_float=_parse_float)
+    except RecursionError:
+        raise click.ClickException(f"can't parse {file}: it is nested too deeply") from None
     except ValueError as error:
         raise click.ClickException(f"can't parse {file}: {error}") from error
     if not isinstance(found, dict):

@@ -52,6 +52,16 @@ async def upload(content: bytes) -> bytes:
     return content
 
 
+@shop.handler
+async def paint(item: str, colour: str) -> str:
+    return colour
+
+
+@paint.previous
+async def paint_v1(item: str, color: str) -> str:
+    return color
+
+
 @shop.handler(retention=0)
 async def forget() -> int:
     return 1

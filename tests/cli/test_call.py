@@ -66,6 +66,7 @@ def calling(node, log, line):
         ("""Shop/ship 'address={"zip": "1"}'""", {"zip": "1", "floor": 0}),
         ("Shop/upload content=raw --json", "raw"),
         ("'Counter/a/b ?é/add' amount=-2", -2),
+        ("Counter/negative/add -5 --json", -5),
     ],
 )
 def test_arguments_get_the_declared_types(perdure, line, result):
@@ -93,6 +94,7 @@ def test_arguments_get_the_declared_types(perdure, line, result):
         ("Shop/greet", "name=STRING"),
         ("Shop/greet Ada", "name=STRING"),
         ("Shop/greet nmae=Ada", "name=STRING"),
+        ("Counter/a/add --sned -5", "no option --sned"),
         ("Order/a/run a=1", "no arguments"),
     ],
 )
@@ -102,9 +104,60 @@ def test_mistakes_are_usage_errors(perdure, line, advice):
     assert advice in done.err
 
 
-def test_misspelt_field_is_pointed_out_without_quoting_the_input(perdure):
-    done = perdure("""call Shop/buy '{"item": "a", "crad": "1"}'""")
-    assert 'check the spelling of "card"' in done.err and "crad" not in done.err
+@pytest.mark.parametrize(
+    "line",
+    [
+        "call Shop/buy {input}",
+        "call Shop/buy - --send",
+        "schedules put a --call Shop/buy --every 1h --input {input}",
+        "schedules apply {file}",
+    ],
+)
+def test_misspelt_name_in_json_is_refused(perdure, tmp_path, line):
+    text = '{"item": "a", "card": "1", "cuont": 2}'
+    file = tmp_path / "schedules.json"
+    file.write_text(f'{{"a": {{"call": "Shop/buy", "every": "1h", "input": {text}}}}}')
+    done = perdure(line.format(input=shlex.quote(text), file=file), text)
+    assert done.code == exit_codes.USAGE and "did you mean 'count'" in done.err
+
+
+def test_previous_definition_receives_its_own_names(perdure):
+    done = perdure("""call Shop/paint '{"item": "a", "color": "red"}'""")
+    assert done.json == "red" and "did you mean 'colour'" in done.err
+
+
+def test_handler_points_out_a_misspelt_field_without_quoting_the_input(perdure):
+    id = perdure("""call Shop/paint '{"itme": "a", "colour": "red"}' --send""").out
+    done = perdure(f"call --attach {id}")
+    assert 'check the spelling of "item"' in done.err and "itme" not in done.err
+
+
+@pytest.mark.parametrize("content", ['{"a":1.10}', ""])
+def test_bytes_are_printed_unchanged(perdure, content):
+    done = perdure("call Shop/upload -", content)
+    id = re.search(r"inv_\w+", done.err)[0]
+    assert done.out == perdure(f"call --attach {id}").out == content
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "call Shop/ship {}",
+        "call Shop/ship address={}",
+        "call Shop/ship -",
+        "invocations signal inv_1 paid {}",
+        "schedules put a --call Shop/ship --input {}",
+    ],
+)
+def test_deep_nesting_is_refused(node, terminal, line):
+    text = "[" * 500_000 + "]" * 500_000
+    done = terminal.type(*line.format(text).split(), "--admin-url", node.admin_url, answer=text)
+    assert done.code == exit_codes.USAGE and "nested too deeply" in done.err
+
+
+def test_schedule_warns_of_a_rounded_number(perdure):
+    done = perdure("schedules put b --call Shop/greet --every 9d --input 0.12345678901234567891")
+    assert done.code == 0 and "is rounded" in done.err
 
 
 def test_idempotency_key_in_place_of_an_id_gets_advice(perdure):
@@ -154,8 +207,8 @@ def test_send_signal_and_attach(perdure):
     id = perdure("call Order/sent/run --send").out.strip()
     assert id in perdure("invocations list --status unfinished").out
     for _ in range(2):
-        assert perdure(f"invocations signal {id} paid 990 --idempotency-key k").code == 0
-        assert perdure(f"call --attach {id}").json == 990
+        assert perdure(f"invocations signal {id} paid -5 --idempotency-key k").code == 0
+        assert perdure(f"call --attach {id}").json == -5
     assert id not in perdure("invocations list --status unfinished").out
     assert "has completed" in perdure(f"invocations signal {id} paid 1").err
 

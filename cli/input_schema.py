@@ -1,0 +1,111 @@
+"""Reads the JSON schema of a handler's input, and finds the names that it doesn't declare."""
+
+from collections.abc import Collection, Iterator
+from difflib import get_close_matches
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+Schema = dict[str, Any]
+
+JSON_TYPES: dict[type, str] = {
+    str: "string",
+    int: "integer",
+    float: "number",
+    bool: "boolean",
+    list: "array",
+    dict: "object",
+    type(None): "null",
+}
+_DEPTH_MAX = 8  # a schema's references may be circular
+_SIMILARITY_MIN = 0.75  # matches `crad` with `card`, but not `amount` with `count`
+
+
+class UnknownName(msgspec.Struct, frozen=True):
+    """A name in an input that the schema doesn't declare."""
+
+    path: str  # such as `items[].cuont`
+    intended: str | None  # a similar name that is declared, but absent from the same object
+
+
+class InputSchema:
+    """A JSON schema, whose ``root`` is empty if the handler doesn't declare one."""
+
+    def __init__(self, root: object) -> None:
+        self.root: Schema = root if isinstance(root, dict) else {}
+
+    def types(self, schema: object) -> set[str]:
+        """Returns the JSON types that a schema accepts, or an empty set if it doesn't say."""
+        types = set[str]()
+        for variant in self.variants(schema):
+            values = [variant["const"]] if "const" in variant else variant.get("enum", ())
+            declared = variant.get("type") or [JSON_TYPES[type(each)] for each in values]
+            if not declared:
+                return set()
+            types.update([declared] if isinstance(declared, str) else declared)
+        return types
+
+    def variants(self, schema: object, depth: int = 0) -> list[Schema]:
+        """Resolves a schema's references, and splits its unions into their members."""
+        if not isinstance(schema, dict) or depth == _DEPTH_MAX:
+            return [{}]
+        members = schema.get("anyOf") or schema.get("oneOf")
+        if "$ref" in schema:
+            definitions = self.root.get("$defs") or self.root.get("definitions", {})
+            members = [definitions.get(schema["$ref"].rpartition("/")[2])]
+        if not members:
+            return [schema]
+        return [variant for each in members for variant in self.variants(each, depth + 1)]
+
+    def find_unknown(
+        self, value: object, schemas: Collection[object], path: str = ""
+    ) -> Iterator[UnknownName]:
+        """Yields the names in ``value``, at any depth, that none of ``schemas`` accepts."""
+        if not isinstance(value, dict | list):
+            return
+        kind = JSON_TYPES[type(value)]
+        # The members of a recursive union refer to the same definitions, which mustn't multiply.
+        variants = {id(each): each for schema in schemas for each in self.variants(schema)}
+        models = [each for each in variants.values() if kind in each.get("type", kind)]
+        if not any(models):
+            return
+        if isinstance(value, list):
+            for index, item in enumerate(value):
+                items = [_item_schema(each, index) for each in models]
+                yield from self.find_unknown(item, items, f"{path}[]")
+            return
+        declared = {name for each in models for name in each.get("properties", ())}
+        absent = frozenset(declared - value.keys())
+        for name, item in value.items():
+            item_path = f"{path}.{name}" if path else name
+            if fields := [field for each in models if (field := _field_schema(each, name))]:
+                yield from self.find_unknown(item, fields, item_path)
+            else:
+                yield UnknownName(item_path, _find_similar(name, absent))
+
+
+def _item_schema(array: Schema, index: int) -> object:
+    prefix = array.get("prefixItems", ())
+    return prefix[index] if index < len(prefix) else array.get("items")
+
+
+def _field_schema(model: Schema, name: str) -> object:
+    """Returns the schema of a field, True if it can have any value, or False if it is unknown."""
+    if name in model.get("properties", ()):
+        schema = model["properties"][name]
+    else:
+        is_open = "properties" not in model or "patternProperties" in model or "allOf" in model
+        schema = model.get("additionalProperties", is_open)
+    return True if schema == {} else schema
+
+
+@lru_cache  # the items of a long list repeat the same names
+def _find_similar(name: str, candidates: frozenset[str]) -> str | None:
+    by_letters = {_letters(each): each for each in sorted(candidates)}
+    matches = get_close_matches(_letters(name), by_letters, 1, _SIMILARITY_MIN)
+    return by_letters[matches[0]] if matches else None
+
+
+def _letters(name: str) -> str:
+    return "".join(filter(str.isalnum, name.casefold()))
