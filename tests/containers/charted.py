@@ -11,6 +11,7 @@ from tests.containers.lab import output, run, say
 from tests.containers.nodes import perdure, wait_updated
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
 from tests.containers.programs import IMAGE, IMAGE_WITHOUT_COMMAND, finish_purchase
+from tests.containers.recipe import read_commands
 from tests.process.previous_release import RELEASE_COMMITS
 from tests.support.polling import wait_for
 from tools.repository import ROOT
@@ -18,11 +19,22 @@ from tools.repository import ROOT
 _CHART = ROOT / "deploy" / "chart"
 _PROGRAM = "/app/shop.py"
 _WORKERS = "deployment/perdure-workers"
+_BUILD = "docker build"
+_FIT_LAB = "--set=oneMachine=true,resources.requests.cpu=100m,resources.requests.memory=256Mi"
 _WAITING = 20  # invocations that must survive the scale-down
+
+
+def build_readme_image() -> str:
+    """Builds the shop's image with the README's commands, and returns its name."""
+    for line in read_commands("helm"):
+        if _BUILD in line:
+            _shell(line.replace(" --push", ""))  # the lab has no registry
+    return f"{IMAGE}:v1"
 
 
 def run_chart(folder: Path) -> None:
     """Replaces the nodes of the manifests by those of the chart, and upgrades them."""
+    _follow_readme()
     _upgrade_earlier_chart(folder)
     _install_with_workers()
     _update_workers()
@@ -30,6 +42,25 @@ def run_chart(folder: Path) -> None:
     _scale_up()
     _refuse_scale_down()
     _scale_down()
+
+
+def _follow_readme() -> None:
+    say("following the README")
+    kubectl("delete", "namespace", "perdure")
+    kubectl("create", "namespace", "perdure")
+    install, call, add_node = (line for line in read_commands("helm") if _BUILD not in line)
+    notes = _shell(f"{install} {_FIT_LAB}")
+    assert "This release has no backup" in notes, notes
+    assert "payment 1, 9 left" in _shell(call)
+    _shell(add_node)
+    kubectl("rollout", "status", "statefulset/perdure", "--timeout=300s")
+    _check_members(4)
+    assert "payment 1, 8 left" in _shell(call)
+
+
+def _shell(line: str) -> str:
+    say(f"  {line}")
+    return run("env", f"--chdir={ROOT}", "sh", "-c", line)
 
 
 def _upgrade_earlier_chart(folder: Path) -> None:
@@ -156,9 +187,6 @@ def _install(chart: Path, *changes: str) -> str:
     values = {
         "image.tag": "1",
         "ingress.host": "perdure.example.com",
-        "oneMachine": "true",
-        "resources.requests.cpu": "100m",
-        "resources.requests.memory": "256Mi",
         "secrets.cluster": secrets.token_hex(),
         "snapshots.destination": f"s3://my-bucket/chart-{secrets.token_hex(4)}",
         "storage.class": STORAGE_CLASS,
@@ -168,7 +196,7 @@ def _install(chart: Path, *changes: str) -> str:
     values |= {f"settings.{name}": value for name, value in STORE_SETTINGS.items()}
     values |= {f"secrets.credentials.{name}": value for name, value in STORE_KEYS.items()}
     options = [f"--set={change}" for change in (*map("=".join, values.items()), *changes)]
-    return _helm("install", chart, "--create-namespace", *options)
+    return _helm("install", chart, "--create-namespace", _FIT_LAB, *options)
 
 
 def _upgrade(*changes: str, options: tuple[str, ...] = ()) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from tests.conformance.http_client import CallOptions
 from tests.containers import nodes, pods
-from tests.containers.charted import run_chart
+from tests.containers.charted import build_readme_image, run_chart
 from tests.containers.components import run_components
 from tests.containers.engine import DOCKER
 from tests.containers.images import STORE
@@ -66,7 +66,7 @@ def _make_images(folder: Path) -> None:
     DOCKER.build_from(pods.SERVICE, pods.SERVICE_DOCKERFILE, ROOT)
     program = folder / "program"
     program.mkdir()
-    programs = build_images(program)
+    programs = [*build_images(program), build_readme_image()]
     say("copying the images to Kubernetes")
     load_images(*names, *programs, pods.SERVICE, STORE)
 
