@@ -12,9 +12,9 @@ from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.coalescing import CoalescingRule
 from perdure.node.registry.model import Handler, Registry, Service, declaring
-from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.proto.input_values import read_defaults
+from perdure.proto.templates import Template
 
 log = logger("gathering")
 

@@ -31,11 +31,11 @@ from perdure.node.ingress.public_routes import WEBHOOKS
 from perdure.node.ingress.webhook_events import check_readable, read_event
 from perdure.node.registry.calls import HandlerCall, resolve
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.registry.templates import MISSING, Template, TemplateValues
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler, verification_of
 from perdure.node.webhooks.secrets import read_secret
 from perdure.node.webhooks.signatures import Scheme, WrongSignature, verify
+from perdure.proto.templates import MISSING, Template, TemplateValues
 from perdure.web.exchange import Exchange
 from perdure.web.header_fields import combine
 

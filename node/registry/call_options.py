@@ -26,7 +26,6 @@ from perdure.core.labels import (
 from perdure.core.limits import DELAY_MS_MAX
 from perdure.core.timestamps import parse_time
 from perdure.node.registry.model import Service
-from perdure.node.registry.templates import Template, TemplateValues
 from perdure.proto.input_values import (
     ENCODED_PREFIXES,
     HEADER,
@@ -34,6 +33,7 @@ from perdure.proto.input_values import (
     is_missing_in_header,
     read_defaults,
 )
+from perdure.proto.templates import Template, TemplateValues
 
 OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER, HOST_HEADER})
 LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0: upgrade them"

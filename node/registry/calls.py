@@ -27,8 +27,8 @@ from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
-from perdure.node.registry.templates import TemplateValues
 from perdure.proto.automatic_keys import is_automatic
+from perdure.proto.templates import TemplateValues
 
 HANDLER_PREFIX = "service://"
 """The prefix that distinguishes a handler from a URL, as in ``service://Greeter/greet``."""

@@ -11,8 +11,8 @@ from perdure.core.host_names import host_parts
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.tables.coalescing import CoalescingOptions, CoalescingRow
 from perdure.engine.tables.invocations import FlowControl
-from perdure.node.registry.templates import MISSING, Template, TemplateValues
 from perdure.proto.input_values import Defaults
+from perdure.proto.templates import MISSING, Template, TemplateValues
 
 _GROUP_BYTES = 16
 

@@ -10,7 +10,7 @@ from perdure.core.pool_names import as_name
 from perdure.engine.tables.invocations import FlowControl, make_flow
 from perdure.node.registry.memberships import PARTS_MAX, is_shared_name
 from perdure.node.registry.pool_members import HandlerPools, priority_of
-from perdure.node.registry.templates import TemplateValues
+from perdure.proto.templates import TemplateValues
 
 SERVICE, HANDLER = "perdure.Limits", "take"
 

@@ -7,10 +7,10 @@ import msgspec
 from perdure.core.errors import BadRequest, NotFound, Unprocessable
 from perdure.core.limits import MEMBERSHIPS_MAX
 from perdure.engine.tables.ruleset import Membership
-from perdure.node.registry.templates import Template
 from perdure.node.ruleset.ranks import Ranks, first_name
 from perdure.node.ruleset.register import Ruleset
 from perdure.proto.input_values import Defaults
+from perdure.proto.templates import Template
 
 PRIORITY_LOWEST = 7
 

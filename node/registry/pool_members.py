@@ -20,10 +20,10 @@ from perdure.engine.tables.invocations import PRIORITY_DEFAULT, FlowControl, Tar
 from perdure.engine.tables.ruleset import RANK_DEFAULT, Membership, ranks_in
 from perdure.node.registry.memberships import parse_pool
 from perdure.node.registry.model import Handler, Registry, Service
-from perdure.node.registry.templates import Template, TemplateValues
 from perdure.node.ruleset.ranks import first_name
 from perdure.node.ruleset.register import Ruleset
 from perdure.proto.input_values import read_defaults
+from perdure.proto.templates import Template, TemplateValues
 
 METADATA = "perdure.pool"
 PRIORITY_HEADER = "x-perdure-urgency"

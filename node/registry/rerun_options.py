@@ -16,9 +16,9 @@ from perdure.engine.tables.invocations import PRIORITY_DEFAULT, FlowControl, Spe
 from perdure.node.registry.call_options import DeclaredOptions, evaluate_label
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.pool_members import PRIORITY_HEADER, HandlerPools, priority_of
-from perdure.node.registry.templates import TemplateValues
 from perdure.node.ruleset.ranks import first_name
 from perdure.proto import service_pb2 as pb
+from perdure.proto.templates import TemplateValues
 
 log = logger("admin")
 

@@ -22,8 +22,8 @@ from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.registry.model import Handler, Service
-from perdure.node.registry.templates import Identity, Template, TemplateValues
 from perdure.proto.input_values import read_defaults
+from perdure.proto.templates import Identity, Template, TemplateValues
 
 METADATA = "perdure.unique"
 HEADER = "x-perdure-unique"

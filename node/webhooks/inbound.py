@@ -6,10 +6,10 @@ from perdure.core.errors import Unprocessable
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.config.value_types import is_header_name
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.registry.templates import Template
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.webhooks.secrets import check_reference
 from perdure.node.webhooks.signatures import Digest, Encoding, Scheme, Verification
+from perdure.proto.templates import Template
 
 AWAKEABLE = "awakeable:"
 HANDLER = "service://"

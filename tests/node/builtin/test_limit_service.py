@@ -16,7 +16,7 @@ from perdure import Service, TerminalError
 from perdure.core.errors import BadRequest
 from perdure.embed.engine import Embedded
 from perdure.node.registry.explicit_pool import TakenPool, name_of
-from perdure.node.registry.templates import TemplateValues
+from perdure.proto.templates import TemplateValues
 
 limits = Service("perdure.Limits", elsewhere=True)
 worker = Service("Worker")

@@ -13,7 +13,7 @@ from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.tables.invocations import Scheduled
 from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.node.registry.pool_members import HandlerPools, Pool
-from perdure.node.registry.templates import Template
+from perdure.proto.templates import Template
 
 JSON = ("content-type", "application/json")
 

@@ -4,8 +4,8 @@ import pytest
 
 from perdure.core.labels import format_labels, parse_labels
 from perdure.node.registry.call_options import read_declared, resolve_options
-from perdure.node.registry.templates import TemplateValues
 from perdure.proto.input_values import HEADER, make_header
+from perdure.proto.templates import TemplateValues
 from perdure.sdk.serialization.payloads import ENCRYPTED
 
 DECLARED = {

@@ -19,8 +19,8 @@ from perdure.node.registry.model import (
     declaring,
 )
 from perdure.node.registry.pool_members import METADATA, check_declared, pools_in_effect
-from perdure.node.registry.templates import TemplateValues
 from perdure.node.ruleset.register import Ruleset
+from perdure.proto.templates import TemplateValues
 
 
 def registry(pool: str = "") -> Registry:

@@ -30,7 +30,6 @@ from perdure.engine.tables.sources import SourcePartition, source_partition_key
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.model import Registry
 from perdure.node.registry.pool_members import HandlerPools, Pool
-from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.calls import SOURCE_PARKED_BYTES_MAX
@@ -43,6 +42,7 @@ from perdure.node.sources.readers import (
     SourceReaders,
 )
 from perdure.proto import service_pb2 as pb
+from perdure.proto.templates import Template
 
 ID = "sub_1"
 

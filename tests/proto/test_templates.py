@@ -8,11 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from perdure.core.errors import BadRequest
-from perdure.node.registry.templates import (
+from perdure.proto.input_values import HEADER, TEMPLATE_INPUT_BYTES_MAX, Default, make_header
+from perdure.proto.templates import (
     Template,
     TemplateValues,
 )
-from perdure.proto.input_values import HEADER, TEMPLATE_INPUT_BYTES_MAX, Default, make_header
 
 VALUES = TemplateValues(
     service="Mail",
