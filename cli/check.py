@@ -23,7 +23,7 @@ from perdure.cli.options import (
     check_url,
     open_client_of,
 )
-from perdure.cli.output import emit_json, print_message
+from perdure.cli.output import emit_json, plain, print_message
 
 if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.check_report import Report
@@ -210,6 +210,7 @@ async def _check(
                 checker, source, program=name, sample=sample, on_journal=on_journal
             )
     except TerminalError as error:
-        raise click.ClickException(f"can't fetch journals from {admin.url}: {error}") from error
+        message = f"can't fetch journals from {admin.url}: {plain(error)}"
+        raise click.ClickException(message) from error
     except OSError as error:
         raise click.ClickException(f"can't write to {save}: {error.strerror}") from error

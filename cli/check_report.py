@@ -7,6 +7,7 @@ import click
 import msgspec
 
 from perdure.cli.output import print_message, style
+from perdure.core.escaping import escape
 from perdure.embed.check.interfaces import Change
 from perdure.embed.check.leftovers import DefinitionAdvice, Leftovers, RunningCode
 from perdure.embed.check.server_check import Coverage
@@ -55,7 +56,7 @@ def show_findings(report: Report) -> None:
         click.echo("These changes would break existing callers:")
     by_remedy = dict[str, list[str]]()
     for change in report.changes:
-        by_remedy.setdefault(change.remedy, []).append(change.text)
+        by_remedy.setdefault(change.remedy, []).append(escape(change.text))
     for remedy, texts in by_remedy.items():
         click.echo(indent("\n".join([*texts, remedy, ""]), "  "))
 
@@ -64,7 +65,7 @@ def show_summary(report: Report) -> None:
     """Prints the hints that were added since ``show_findings``, and the rest of the report."""
     for finding in report.findings:
         if finding.hint:
-            click.echo(f"{finding.target}, {finding.example}: {finding.hint}\n")
+            click.echo(f"{escape(finding.target)}, {escape(finding.example)}: {finding.hint}\n")
     _show_leftovers(report.leftovers)
     _show_gaps(report.coverage)
     skipped = len(report.coverage.skipped)
@@ -91,7 +92,7 @@ def _show_gaps(coverage: Coverage) -> None:
     gaps += (f"Skipped {each}." for each in coverage.unread)
     gaps += (f"Sampled only {each}." for each in coverage.sampled)
     for gap in gaps:
-        print_message(style(gap, "yellow"))
+        print_message(style(escape(gap), "yellow"))
 
 
 def _show_total(report: Report, unit: str, outcome: str, skipped: int = 0) -> None:

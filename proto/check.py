@@ -8,6 +8,8 @@ from typing import Literal
 
 import msgspec
 
+from perdure.core.escaping import escape
+
 Severity = Literal["error", "warning", "unchecked"]
 
 
@@ -73,13 +75,14 @@ def summarize(finding: Finding) -> str:
     """Returns one line with a finding's target, its impact and an example."""
     items = f"{finding.count:,} {finding.unit}{'' if finding.count == 1 else 's'}"
     example = finding.example and f", for example {finding.example}"
-    return f"{finding.target}: {items} {_describe_impact(finding)}{example}"
+    return escape(f"{finding.target}: {items} {_describe_impact(finding)}{example}")
 
 
 def describe(finding: Finding) -> str:
     """Formats a finding for the user. The text ends with the remedy."""
     advice = f"{finding.hint}\n{finding.remedy}".strip().splitlines()
-    return "\n".join([summarize(finding), finding.text, *(f"  {line}" for line in advice)])
+    lines = [summarize(finding), *finding.text.split("\n"), *(f"  {line}" for line in advice)]
+    return "\n".join(map(escape, lines))  # an older worker escapes nothing
 
 
 def _describe_impact(finding: Finding) -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from perdure.core.escaping import escape
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
 from perdure.proto.input_declarations import SENDER_HEADER
@@ -588,6 +589,7 @@ class Journal:
         self, recorded: str, now: str, compared: "tuple[Command, Command | None, str]"
     ) -> JournalMismatch:
         index = self.index_of(self._commands)
+        recorded, now = escape(recorded), escape(now)
         lines = [self.headline(), f"  recorded #{index}  {recorded}", f"  now          {now}"]
         if self.last_place:
             lines.append(f"  before that  #{self.index_of(self._commands - 1)}, {self.last_place}")

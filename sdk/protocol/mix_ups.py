@@ -16,6 +16,8 @@ from collections.abc import Callable
 from math import lgamma, log
 from typing import NamedTuple
 
+from perdure.core.escaping import escape
+
 # Fingerprints can collide, so n matches count only if the probability of getting them by chance
 # is below this number divided by n². For any length of journal, these add up to less than 1e-4.
 _CHANCE_MAX = 3e-5
@@ -55,7 +57,7 @@ class MixUp(NamedTuple):
         """
         where = f"   {self.location}" if self.location != "?" else ""
         return (
-            f"  recorded #{index_of(self.recorded_command)}  {self.description}\n"
+            f"  recorded #{index_of(self.recorded_command)}  {escape(self.description)}\n"
             f"  now          its arguments have moved to #{index_of(self.command)}{where}\n"
             "  so results would be mixed up. Is this a loop over a set, or a reordered list?\n"
             "  If an argument is a duration from time.monotonic(), measure it with now() instead."

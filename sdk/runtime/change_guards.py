@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import msgspec
 
+from perdure.core.escaping import escape
 from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Journal
@@ -143,7 +144,7 @@ class _Guard:
         self.use.took_old_branch = True
         journal.mismatch = JournalMismatch(
             f"{journal.headline()}\n"
-            f'  recorded     the old branch of changed("{self.use.name}")\n'
+            f'  recorded     the old branch of changed("{escape(self.use.name)}")\n'
             f"  now          the guard is retired   {find_user_code()}\n"
             "Remove `retired=True` and restore the old branch until such invocations have finished."
         )

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from perdure.core.escaping import escape
 from perdure.sdk.errors import JournalMismatch
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.notifications import Notification
@@ -90,7 +91,7 @@ def read_declared(
             f"  now          {error}   {future.place}",
             "The recorded result can't change, so correct the annotation.",
         ]
-        raise JournalMismatch("\n".join(lines)) from None
+        raise JournalMismatch("\n".join(map(escape, lines))) from None
 
 
 def _name_source(attempt: HandlerAttempt, notification: Notification) -> str:

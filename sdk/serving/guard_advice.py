@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from perdure.sdk.runtime.change_guards import GuardUse
+from perdure.sdk.serving.check.remedies import quote
 
 
 class GuardAdvice(msgspec.Struct, frozen=True):
@@ -83,9 +84,9 @@ class GuardTally:
         else:
             verdict = (
                 "the old branch can be deleted. "
-                f'Leave `changed("{name}", retired=True)` in place of each call'
+                f"Leave `changed({quote(name)}, retired=True)` in place of each call"
             )
-        text = f'changed("{name}") at {location}: {verdict}.'
+        text = f"changed({quote(name)}) at {location}: {verdict}."
         return GuardAdvice(name, location, is_retired, count, not (count or obstacle), text)
 
 

@@ -90,6 +90,6 @@ def _find_objection(report: CheckReport) -> str:
 
 
 def _show(report: CheckReport) -> None:
-    coverage = describe_coverage(report)
+    coverage = escape(describe_coverage(report))
     text = "\n\n".join([*map(describe, report.findings), f"{coverage[0].upper()}{coverage[1:]}."])
-    print(*map(escape, text.split("\n")), sep="\n", file=sys.stderr)
+    print(text, file=sys.stderr)

@@ -203,8 +203,8 @@ def _find_input_problem(
     except Exception as error:  # bulkhead: codecs and validators are the program's code
         if attempt.payloads.codec is None and not isinstance(error, UndecodablePayload):
             return problems.explain_input(handler, error)
-        text = f"  recorded #0  the input\n  now          it can't be decoded: {name_error(error)}"
-        return problems.explain_codec(text)
+        now = f"  now          it can't be decoded: {name_error(error)}"
+        return problems.explain_codec("  recorded #0  the input", now)
     # A service that dispatches by key, as Django's tasks do, knows more than its signature says.
     find_problem = getattr(handler.service, "_find_call_problem", None)
     if find_problem is None or recording.has_result:

@@ -12,6 +12,7 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
+from perdure.core.escaping import escape
 from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule, StoredState
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
@@ -153,7 +154,7 @@ def _find_changed_arguments(
     if changed is None:
         return None
     text, redacted = (
-        f"  recorded #{changed.index}  {description}\n"
+        f"  recorded #{changed.index}  {escape(description)}\n"
         f"  now          different arguments   {changed.location}"
         for description in (changed.description, redact_description(changed.description))
     )
@@ -169,9 +170,10 @@ def _find_superseded(handler: Handler[..., Any], result: ReplayResult) -> Replay
 def _find_dropped_signal(handler: Handler[..., Any], result: ReplayResult) -> ReplayProblem | None:
     if result.wait is None or not result.wait.dropped:
         return None
+    dropped, awaited = " and ".join(result.wait.dropped), " and ".join(result.wait.awaited)
     text = (
-        f"  recorded     a wait for {' and '.join(result.wait.dropped)}\n"
-        f"  now          the code awaits {' and '.join(result.wait.awaited) or 'no signal'} there"
+        f"  recorded     a wait for {escape(dropped)}\n"
+        f"  now          the code awaits {escape(awaited) or 'no signal'} there"
     )
     return ReplayProblem("signal", text, remedies.keep_wait(handler))
 

@@ -7,6 +7,7 @@ differ before the end of the journal.
 import sys
 from collections.abc import Iterator
 
+from perdure.core.escaping import escape
 from perdure.proto.step_errors import CLASSES
 from perdure.sdk.errors import identify_class
 from perdure.sdk.moved_classes import has_moved, is_gone, is_user_module
@@ -30,7 +31,7 @@ class ErrorClassCheck:
             if self._is_lost[recorded]:
                 module, _, name = recorded.partition(":")
                 text = (
-                    f"  recorded     a step that failed with {module}.{name}\n"
+                    f"  recorded     a step that failed with {escape(module)}.{escape(name)}\n"
                     "  now          the program has no such class"
                 )
                 return ReplayProblem("error class", text, remedies.keep_class_name(module, name))

@@ -13,6 +13,7 @@ from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.change_guards import GuardUse
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.check.remedies import quote
 
 # Fields of StartMessage.
 _SUPERSEDED_AT_START_FIELD = 1072
@@ -29,7 +30,7 @@ def find_older_code(attempt: HandlerAttempt, handler: Handler[..., Any], frames:
         )
     if (guard := _find_moved_guard(attempt, frames)) is not None:
         return (
-            f'  recorded     by code that already had changed("{guard.name}")\n'
+            f"  recorded     by code that already had changed({quote(guard.name)})\n"
             f"  now          it returns False, as if the invocation were older   {guard.location}"
         )
     return ""

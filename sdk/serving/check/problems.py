@@ -9,6 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from perdure.core.escaping import escape
 from perdure.proto.frames import MessageType
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.states import TYPE_MISMATCH
@@ -64,7 +65,7 @@ def explain_mismatch(
 ) -> ReplayProblem:
     """Explains the ``JournalMismatch`` with this message."""
     # After the first divergence, the commands of other tasks no longer line up with the journal.
-    lines = (message if divergence is None else divergence.message).splitlines()
+    lines = (message if divergence is None else divergence.message).split("\n")
     text = "\n".join(line for line in lines if line.startswith(" "))
     if divergence is not None:
         now = "nothing further" if divergence.now is None else _redact(divergence.now)
@@ -94,7 +95,7 @@ def explain_exception(
     is_state = TYPE_MISMATCH in message
     return ReplayProblem(
         "state" if is_state else "exception",
-        f"  recorded     {recorded}\n  now          {message}",
+        f"  recorded     {escape(recorded)}\n  now          {escape(message)}",
         remedies.accept_old_state()
         if is_state
         else remedies.keep_definition(handler, "Fix the error, or keep"),
@@ -107,22 +108,24 @@ def explain_input(handler: Handler[..., Any], reason: BaseException | None) -> R
     """Explains why a handler rejects a stored input."""
     text = f"  recorded #0  the input\n  now          {handler.name} rejects it"
     redacted = f"{text}   {describe_function(handler.function)}"
-    return ReplayProblem("input", f"{text}: {reason}", remedies.accept_old_input(handler), redacted)
+    text += f": {escape(str(reason))}"
+    return ReplayProblem("input", text, remedies.accept_old_input(handler), redacted)
 
 
 def explain_missing_handler(app: BaseApp, service: str, handler: str) -> ReplayProblem:
     """Explains that the application lacks a handler, or its whole service."""
-    text = f"  now          {service}/{handler} doesn't exist, so no worker would run it"
+    target = escape(f"{service}/{handler}")
+    text = f"  now          {target} doesn't exist, so no worker would run it"
     if service not in app.services:
         return ReplayProblem("handler", text, remedies.keep_service(service))
     remedy = remedies.keep_handler_name(app.services[service], handler)
     return ReplayProblem("handler", text, remedy)
 
 
-def explain_codec(text: str) -> ReplayProblem:
+def explain_codec(*lines: str) -> ReplayProblem:
     """Explains a failure of the payload codec."""
     redacted = "  now          a payload can't be decoded"
-    return ReplayProblem("codec", text, remedies.keep_codec(), redacted)
+    return ReplayProblem("codec", "\n".join(map(escape, lines)), remedies.keep_codec(), redacted)
 
 
 def explain_refusal(message: str) -> ReplayProblem:
@@ -151,9 +154,9 @@ def redact_description(description: str) -> str:
 def _redact(command: Command) -> str:
     """Describes a command without the keys, IDs and error messages in it."""
     if command.kind in _CALLS:
-        return redact_description(describe(command))
+        return escape(redact_description(describe(command)))
     if command.kind in _NAMED_IN_CODE:
-        return describe(command)
+        return escape(describe(command))
     description = describe(Command(command.kind, b"")).removesuffix(' ""')
     return f"{description}…" if description.endswith(" ") else description
 

@@ -5,8 +5,10 @@ edit therefore states its condition, and is followed by one that works for any e
 """
 
 import re
+from keyword import iskeyword
 from typing import Any
 
+from perdure.core.escaping import escape
 from perdure.sdk.api.handlers import Handler, ServiceLike
 
 
@@ -51,7 +53,7 @@ def guard_added_step(handler: Handler[..., Any], step: str, taken: set[str]) -> 
     name = _name_guard("add", step, taken)
     return format_remedy(
         f"If you added {step}, guard it:",
-        f'if changed("{name}"):',
+        f"if changed({quote(name)}):",
         f"    {_call(handler, step)}",
     )
 
@@ -60,7 +62,7 @@ def guard_removed_step(handler: Handler[..., Any], step: str, taken: set[str]) -
     name = _name_guard("remove", step, taken)
     return format_remedy(
         f"If you removed {step}, keep it for the invocations that have run it:",
-        f'if not changed("{name}"):',
+        f"if not changed({quote(name)}):",
         f"    {_call(handler, step)}",
     )
 
@@ -69,44 +71,44 @@ def guard_moved_step(handler: Handler[..., Any], step: str, taken: set[str]) -> 
     name = _name_guard("move", step, taken)
     return format_remedy(
         f"If you moved {step}, guard both places with one name:",
-        f'if not changed("{name}"):',
+        f"if not changed({quote(name)}):",
         f"    {_call(handler, step)}  # where it was",
-        f'if changed("{name}"):',
+        f"if changed({quote(name)}):",
         f"    {_call(handler, step)}  # where it is now",
     )
 
 
 def keep_step_name(old: str, new: str) -> str:
     advice = f"If you renamed {old} to {new}, keep its recorded name:"
-    return format_remedy(advice, f'@step(name="{old}")')
+    return format_remedy(advice, f"@step(name={quote(old)})")
 
 
 def keep_class_name(module: str, name: str) -> str:
     advice = f"If you renamed or moved {name}, keep its recorded name in the body of the class:"
-    return format_remedy(advice, f'__module__, __qualname__ = "{module}", "{name}"')
+    return format_remedy(advice, f"__module__, __qualname__ = {quote(module)}, {quote(name)}")
 
 
 def retire_guard(name: str) -> str:
     advice = "If you removed the guard and kept its new branch, put this line in its place:"
-    return format_remedy(advice, f'changed("{name}", retired=True)')
+    return format_remedy(advice, f"changed({quote(name)}, retired=True)")
 
 
 def keep_old_branch(name: str) -> str:
     advice = "If you removed the guard's old branch, restore it:"
-    return format_remedy(advice, f'if not changed("{name}"):', "    ...  # the old branch")
+    return format_remedy(advice, f"if not changed({quote(name)}):", "    ...  # the old branch")
 
 
 def keep_handler_name(service: ServiceLike, handler: str) -> str:
     variable = _to_identifier(service.service_name).lower()
     decorator = "handler" if isinstance(service, type) else f"{variable}.handler"
     advice = "Restore the handler or, if you renamed it, keep its registered name:"
-    return format_remedy(advice, f'@{decorator}(name="{handler}")')
+    return format_remedy(advice, f"@{decorator}(name={quote(handler)})")
 
 
 def keep_service(service: str) -> str:
     return format_remedy(
         "Keep the service's name and kind. To move it, deploy the other program first:",
-        f'Service("{service}")  # or: class Renamed(Object, name="{service}")',
+        f"Service({quote(service)})  # or: class Renamed(Object, name={quote(service)})",
     )
 
 
@@ -132,7 +134,7 @@ def accept_old_input(handler: Handler[..., Any]) -> str:
 def keep_state_name(attribute: str, stored: str, *, is_mapping: bool) -> str:
     declaration = "mapping(..., prefix=" if is_mapping else "state(..., name="
     advice = "If you renamed the field, keep its stored name:"
-    return format_remedy(advice, f'{attribute} = {declaration}"{stored}")')
+    return format_remedy(advice, f"{attribute} = {declaration}{quote(stored)})")
 
 
 def keep_codec() -> str:
@@ -167,7 +169,12 @@ def check_manually() -> str:
 
 def format_remedy(advice: str, *code: str) -> str:
     """Returns a sentence, followed by indented lines of code."""
-    return "\n    ".join([advice, *code])
+    return "\n    ".join(map(escape, [advice, *code]))
+
+
+def quote(text: str) -> str:
+    """Returns a Python literal for any text, in double quotes unless it contains some."""
+    return repr(text) if '"' in text else f'"{repr(text)[1:-1]}"'
 
 
 def _name_guard(verb: str, step: str, taken: set[str]) -> str:
@@ -182,7 +189,8 @@ def _call(handler: Handler[..., Any], step: str) -> str:
 
 
 def _to_identifier(name: str) -> str:
-    return re.sub(r"\W+", "_", name)
+    identifier = re.sub(r"\W+", "_", name)
+    return identifier if identifier.isidentifier() and not iskeyword(identifier) else "NAME"
 
 
 def _to_slug(name: str) -> str:

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from perdure.core.escaping import escape
 from perdure.proto.check import Finding, StoredState
 from perdure.sdk.api.mappings import MappingField, fields_of
 from perdure.sdk.api.states import StateField
@@ -46,7 +47,7 @@ class StateCheck:
             text = "  now          the value doesn't match the field's type"
             is_mapping = isinstance(field, MappingField)
             remedy = remedies.accept_old_state(attribute, is_mapping=is_mapping)
-            return target, ReplayProblem("state", f"{text}: {error}", remedy, text)
+            return target, ReplayProblem("state", f"{text}: {escape(str(error))}", remedy, text)
         return None
 
     def find_renamed_fields(self) -> Iterator[Finding]:
