@@ -24,6 +24,7 @@ from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.propagation import add_handler_context, propagated
 from perdure.sdk.runtime.results import read_declared, read_result
+from perdure.sdk.runtime.set_order import restore_set_order
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.source_location import find_user_code
@@ -321,6 +322,7 @@ class CallOptions(Generic[P, R]):
         if self._headers and not attempt.start.capabilities.supports_labels and attempt.runs_steps:
             warn_of_call_options(handler, self._headers)
         argument, headers = handler.signature.encode(args, kwargs), self._headers
+        argument = restore_set_order(attempt, argument, handler.signature.decode)
         if attempt.payloads.codec is not None:
             argument, headers = encode_input(handler, attempt.payloads, argument, headers)
         request = commands.Request(

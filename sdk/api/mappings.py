@@ -20,6 +20,7 @@ from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.default_values import with_recorded_defaults
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.pending import guarded
+from perdure.sdk.runtime.set_order import restore_set_order
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 
@@ -96,6 +97,8 @@ class Entries(Generic[T]):
     def __setitem__(self, key: str, value: T) -> None:
         self._before_write(self._prefix + key)
         content, _ = encode_state(self._codec, self._prefix + key, value)
+        if not self._attempt.runs_steps:  # only checks and trials compare state
+            content = restore_set_order(self._attempt, content, self._codec.decode)
         stored = self._attempt.payloads.encode(content)
         self._attempt.journal.add(commands.set_state(self._prefix + key, stored))
 

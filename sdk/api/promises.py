@@ -15,6 +15,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result
+from perdure.sdk.runtime.set_order import restore_set_order
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_user_code
@@ -83,6 +84,7 @@ class Promise(PendingResult, Generic[T]):
         if (observer := current().observer) is not None:
             name = f"promise {self._name}"
             observer.on_message("resolve", name, {"value": value}, self._codec.has_secret)
+        content = restore_set_order(current(), content, self._codec.decode)
         return self._complete(current().payloads.encode(content))
 
     def reject(self, error: str | TerminalError) -> "DurableFuture[None]":

@@ -26,6 +26,7 @@ from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
 from perdure.sdk.runtime.default_values import defaults_of
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.set_order import restore_set_order
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value
@@ -266,6 +267,8 @@ class States:
 
     def _send(self, field: StateField[Any], content: bytes) -> None:
         self.before_write(field.name)
+        if not self.attempt.runs_steps:  # only checks and trials compare state
+            content = restore_set_order(self.attempt, content, field.codec.decode)
         stored = self.attempt.payloads.encode(content)
         self.attempt.journal.add(commands.set_state(field.name, stored))
         if len(stored) > STATE_WARNING_BYTES:
