@@ -8,10 +8,10 @@ import msgspec
 
 from perdure.cli.output import print_message, style
 from perdure.core.escaping import escape
-from perdure.embed.check.interfaces import Change
 from perdure.embed.check.leftovers import DefinitionAdvice, Leftovers, RunningCode
 from perdure.embed.check.server_check import Coverage
 from perdure.proto.check import Finding, describe
+from perdure.sdk.serving.check.callers import Change
 from perdure.sdk.serving.guard_advice import GuardAdvice
 
 

@@ -145,11 +145,13 @@ def start_child(
     stdout: int | None = None,
     stderr: int | None = None,
     env: Mapping[str, str] | None = None,
+    inherits_env: bool = True,
 ) -> Child:
     """Starts a command in a new session, where Ctrl-C doesn't reach it.
 
     The command should call ``arm_lifeline`` first. The child inherits this process's environment
-    and any hash seed that this process was given, plus the variables in ``env``.
+    (unless ``inherits_env`` is false) and any hash seed that this process was given, plus the
+    variables in ``env``.
 
     Raises:
         OSError: The process can't be started. See ``is_shortage``.
@@ -157,6 +159,7 @@ def start_child(
     lifeline = Lifeline()
     theirs = lifeline.theirs
     seed = hash_seed.to_environment(hash_seed.supplied())
+    inherited = dict(os.environ) if inherits_env else {}
     try:
         identity = f"{theirs}:{os.fstat(theirs).st_ino}"
         popen = subprocess.Popen(
@@ -166,7 +169,7 @@ def start_child(
             stderr=stderr,
             pass_fds=(*pass_fds, theirs),
             start_new_session=True,
-            env={**os.environ, **python_path(), **seed, **(env or {}), _VARIABLE: identity},
+            env={**inherited, **python_path(), **seed, **(env or {}), _VARIABLE: identity},
         )
         lifeline.attach(popen.pid)
     except BaseException:

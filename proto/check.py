@@ -4,7 +4,7 @@ The server supplies the items, and the SDK's ``Checker`` tests a program against
 sent between processes of different releases, so new fields need defaults.
 """
 
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -48,13 +48,42 @@ class StoredSchedule(msgspec.Struct, frozen=True, tag="schedule"):
 Item = StoredJournal | StoredState | StoredSchedule
 
 
+class StoredNames(msgspec.Struct, frozen=True, tag="names"):
+    """The names in a sample of a service's state."""
+
+    service: str
+    names: list[str]
+
+
+class RegisteredHandler(msgspec.Struct, frozen=True):
+    """The input that a handler accepts today. The fields are those of the admin API."""
+
+    name: str
+    # "none" if there is no input, and "*/*" if anything is allowed.
+    input_description: str
+    input_json_schema: Any = {}
+    metadata: dict[str, str] = {}
+
+
+class RegisteredService(msgspec.Struct, frozen=True, tag="service"):
+    """What a service's callers rely on. The fields are those of the admin API."""
+
+    name: str
+    ty: str
+    handlers: list[RegisteredHandler]
+
+
+Survey = StoredNames | RegisteredService
+"""Facts about a whole service, which reveal problems that no single item does."""
+
+
 class Finding(msgspec.Struct, kw_only=True):
     """A problem that a check has found, and the number of items that have it."""
 
     # The cause, such as "mismatch" or "state". Later releases may add others.
     kind: str
     severity: Severity
-    # What `count` counts: "invocation", "stored value" or "schedule".
+    # What `count` counts: "invocation", "stored value", "schedule" or "change".
     unit: str = "invocation"
     # The handler, as in "Shop/buy", or the state field, as in "Cart.items".
     target: str
@@ -93,6 +122,8 @@ def _describe_impact(finding: Finding) -> str:
             return "will keep recorded values that the new code computes differently"
         case "error class":
             return "may handle an error differently"
+        case "interface":
+            return "would break existing callers"
         case "signal":
             return "may miss a signal"
         case "superseded":

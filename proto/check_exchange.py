@@ -6,7 +6,7 @@ from typing import Literal, get_args
 import msgspec
 from msgspec.structs import replace
 
-from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule
+from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule, Survey
 
 CHECK_MEDIA_TYPE = b"application/vnd.perdure.check+msgpack"
 """Marks a request to a worker's inspection endpoint as a ``CheckRequest``."""
@@ -22,12 +22,17 @@ class CheckRequest(msgspec.Struct, frozen=True):
     items: list[Item]
     # If set, the code on disk is checked instead of the worker's. It is loaded once for each value.
     trial: str = ""
+    # Sent instead of items. It has its own field so that workers of 0.8.0 ignore it.
+    survey: Survey | None = None
 
 
 class CheckReply(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's results for the first items of a request. The node sends the others again."""
 
     findings: list[Finding | None] = []
+    # See `Checker.review`. None if the worker hasn't reviewed a survey.
+    survey_findings: list[Finding | None] | None = None
+    is_importing: bool = False
     cpu_s: float = 0
     # Why the worker can't check anything. The text can follow the word "because".
     refusal: str = ""

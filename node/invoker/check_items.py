@@ -1,5 +1,6 @@
 """Reads what new code must be compatible with: a partition's journals, state and schedules."""
 
+import re
 from collections.abc import Iterator
 
 from perdure.core.ids import InvocationId, format_invocation_id
@@ -23,6 +24,8 @@ from perdure.proto.check import StoredJournal, StoredSchedule, StoredState
 STATE_PAGE_VALUES_MAX = 1_000
 STATE_PAGE_BYTES_MAX = 1 << 20
 _ROWS_PER_SCAN = 32  # each row can be several megabytes
+_OTHER_FIELDS_MAX = 32  # each one takes a scan
+_MAPPING_PREFIX = re.compile(rb"[^/]*/|[^:]*:")
 
 
 async def read_journal(
@@ -57,6 +60,22 @@ def read_state(
         name = entry.key.decode(errors="backslashreplace")
         values.append(StoredState(service, key, name, entry.value))
     return values, None
+
+
+def read_other_fields(store: PartitionStore, service: str, after: bytes) -> Iterator[StoredState]:
+    """Yields the rest of the object at which a page ended, with only one entry of each mapping.
+
+    Otherwise, a large mapping could fill a sample, and hide the fields that sort after it.
+    """
+    group = after[: group_length(after)]
+    for _ in range(_OTHER_FIELDS_MAX):
+        row = next(_scan_state(store, service, after), None)
+        if row is None or not row[0].startswith(group):
+            return
+        position, key, entry = row
+        yield StoredState(service, key, entry.key.decode(errors="backslashreplace"), entry.value)
+        prefix = _MAPPING_PREFIX.match(position, len(group))
+        after = after_prefix(position[: prefix.end()]) if prefix else position + b"\0"
 
 
 def read_schedules(store: PartitionStore) -> Iterator[StoredSchedule]:

@@ -48,7 +48,7 @@ def require_compatible(
         trial = f"{SystemEntropy().bits(_TRIAL_BITS):x}"
         report = _follow(fetch, trial, clock.monotonic() + timeout_s, clock)
         if not (objection := _find_objection(report)):
-            if not as_json and (report.invocations or report.findings):
+            if not as_json and (report.invocations or report.findings or report.reason):
                 _show(report)
             continue
         if as_json:
@@ -81,7 +81,7 @@ def _follow(fetch: FetchReport, trial: str, deadline: float, clock: Clock) -> Ch
 
 def _find_objection(report: CheckReport) -> str:
     if report.has_errors:
-        return "the new code is incompatible with unfinished work"
+        return "the new code is incompatible with unfinished work or existing callers"
     if report.state == "sampling":
         return "the check didn't finish in time. Allow more with --timeout"
     if report.state in ("off", "failed") or "unchecked" in (f.severity for f in report.findings):

@@ -1,15 +1,16 @@
 """The check finds what new code can't read, and passes once its remedy has been applied."""
 
-import sys
-from importlib.util import module_from_spec, spec_from_file_location
+import ast
 from itertools import count
 from textwrap import dedent
 
 import msgspec
 import pytest
+from tests.support.edited_shop import BODY, EDITS, KEPT, load_release
 
 from perdure import App
 from perdure.admin.api.objects import state_scan
+from perdure.cli.check_report import Report, show_summary
 from perdure.embed.check.interfaces import find_changes, find_dropped_services
 from perdure.embed.check.leftovers import RunningCode, find_leftovers, find_running_code
 from perdure.embed.check.server_check import check_server
@@ -19,65 +20,10 @@ from perdure.node.registry.versions import PROGRAM
 from perdure.proto.check import describe
 from perdure.sdk.api.middleware import around_handlers
 from perdure.sdk.runtime import guard
+from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.checker import Checker
 
 pytestmark = pytest.mark.slow
-
-SOURCE = """
-import asyncio
-from typing import Literal
-from perdure import *
-
-shop = Service("Shop", elsewhere=True)
-
-@step
-async def reserve(item: str) -> {result}:
-    return item
-
-@step{options}
-async def {charge}(cents: int) -> None: ...
-
-@step
-async def audit() -> None: ...
-
-@shop.handler
-async def {name}(item: {item}) -> None:
-    {body}
-    await signal("{signal}", bool)
-
-{previous}
-
-class Cart(Object, elsewhere=True):
-    {fields}
-
-    @handler
-    async def fill(self) -> None:
-        self.note = "secret"
-        for index in range(40):
-            self.parts[f"secret{{index}}"] = "secret"
-
-app = App({services})
-"""
-BODY = "await reserve(item)\nawait charge(900)"
-FIRST_RELEASE = {
-    "result": "str",
-    "options": "",
-    "charge": "charge",
-    "name": "buy",
-    "item": "str",
-    "signal": "approved",
-    "previous": "",
-    "fields": 'note = state(""); parts = mapping(str)',
-    "services": "shop, Cart",
-}
-PREVIOUS = dedent("""
-    @buy.previous
-    async def buy_v1(item: str) -> None:
-        await reserve(item)
-        await charge(900)
-        await signal("approved", bool)
-""")
-KEPT = {"previous": PREVIOUS}
 
 
 class Releases:
@@ -87,17 +33,9 @@ class Releases:
         self.durable = durable
         self._files = (folder / f"shop{number}.py" for number in count())
 
-    def load(self, body=BODY, **edits):
+    def load(self, **edits):
         self.file = next(self._files)
-        parts = {**FIRST_RELEASE, **edits, "body": body.replace("\n", "\n    ")}
-        self.file.write_text(SOURCE.format(**parts))
-        # With `runpy`, Python 3.15 would warn about the missing loader in every traceback.
-        spec = spec_from_file_location("checked_shop", self.file)
-        module = module_from_spec(spec)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setitem(sys.modules, spec.name, module)
-            spec.loader.exec_module(module)
-        return vars(module)
+        return load_release(self.file, **edits)
 
     def serve(self, purchases=1, carts=0, **edits):
         program = self.load(**edits)
@@ -130,45 +68,6 @@ class Releases:
 @pytest.fixture
 def releases(durable, tmp_path):
     return Releases(durable, tmp_path)
-
-
-# Each edit, the kind of its finding, a part of the suggested code, and that remedy applied.
-EDITS = [
-    (
-        {"body": f"await audit()\n{BODY}"},
-        ("mismatch", 'if changed("add-audit"):\n        await audit(...)'),
-        {"body": f'if changed("add-audit"): await audit()\n{BODY}'},
-    ),
-    (
-        {"body": "await reserve(item)"},
-        ("mismatch", 'if not changed("remove-charge"):'),
-        {"body": 'await reserve(item)\nif not changed("remove-charge"): await charge(900)'},
-    ),
-    (
-        {"body": "await charge(900)\nawait reserve(item)"},
-        ("mismatch", 'if not changed("move-reserve"):'),
-        {"body": f'if not changed("m"): {BODY}\nif changed("m"): await reserve(item)'},
-    ),
-    (
-        {"charge": "bill", "body": BODY.replace("charge", "bill")},
-        ("mismatch", '@step(name="charge")'),
-        {"options": '(name="charge")'},
-    ),
-    ({"body": "await Cart(item).fill()"}, ("mismatch", "@buy.previous"), KEPT),
-    ({"body": "raise TerminalError(item)"}, ("mismatch", "@buy.previous"), KEPT),
-    ({"body": "raise KeyError(item)"}, ("exception", "@buy.previous"), KEPT),
-    ({"item": "Literal['tea']"}, ("input", "async def buy_v1("), KEPT),
-    ({"result": "Literal['tea']"}, ("result", "def reserve(...) ->"), {"result": "int | str"}),
-    ({"name": "order"}, ("handler", '@shop.handler(name="buy")'), {"name": "buy"}),
-    ({"services": "Cart"}, ("handler", 'Service("Shop")'), {"services": "shop, Cart"}),
-    (
-        {"body": f"{BODY}\nawait audit()"},
-        ("signal", 'if changed("NAME"):'),
-        {"body": f'{BODY}\nif changed("audit"): await audit()'},
-    ),
-    ({"signal": "accepted"}, ("signal", "@buy.previous"), KEPT),
-    ({"body": BODY.replace("900", "450")}, ("arguments", "@buy.previous"), KEPT),
-]
 
 
 def test_each_edit_has_one_finding_whose_remedy_works(releases):
@@ -326,6 +225,54 @@ def test_other_hash_seeds_are_tried_only_if_a_set_may_be_the_cause(releases):
     assert find_suspects(findings, [releases.file], is_deployed=False)
 
 
+HOSTILE = "a\"); print('b\\\x1b]0;title\x07\x9b\u202e\r\n forged"
+
+
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_stored_text_is_escaped(releases, is_isolated):
+    text = repr(HOSTILE)
+    send, wait = f"Cart({text}).fill.send()", f"await signal({text}, bool)"
+    first = {
+        "options": f"(name={text})",
+        "body": f"{BODY}; {send}; {wait}",
+        "fields": f'note = state("", name={text}); parts = mapping(str, prefix={text} + "/")',
+    }
+    releases.serve(**first)
+    for edit in [
+        {"options": ""},
+        {"body": BODY},
+        {"body": f"{BODY}; {send}"},
+        {"body": first["body"].replace("900", "1")},
+        {"body": f"{BODY}; raise ValueError({text})"},
+        {"body": f"raise TerminalError({text})"},
+        {"fields": first["fields"].replace("(str", "(int")},
+        {"fields": 'note = state(""); parts = mapping(str)'},
+    ]:
+        findings = releases.check(is_isolated=is_isolated, **first | edit)
+        assert findings, edit
+        for line in "\n".join(map(describe, findings)).split("\n"):
+            assert line.isprintable() and not line.strip().startswith("forged"), edit
+            assert "title" not in line or "forged" in line
+    if not is_isolated:
+        lines = [ast.parse(each.remedy.split("\n")[1].strip()).body for each in findings]
+        assert [each.value.keywords[0].value.value for [each] in lines] == [f"{HOSTILE}/", HOSTILE]
+
+
+@pytest.mark.parametrize(
+    "remedy",
+    [
+        remedies.keep_service(HOSTILE),
+        remedies.keep_class_name(HOSTILE, HOSTILE),
+        remedies.retire_guard(HOSTILE),
+        remedies.keep_old_branch(HOSTILE),
+    ],
+    ids=["service", "class", "guard", "branch"],
+)
+def test_suggested_code_contains_a_stored_name_as_a_literal(remedy):
+    [statement] = ast.parse(dedent(remedy.partition("\n")[2])).body
+    assert HOSTILE in [each.value for each in ast.walk(statement) if isinstance(each, ast.Constant)]
+
+
 def deployment_of(program, *services):
     listed = [{"name": each} for each in services]
     return {"id": program, "metadata": {PROGRAM: program}, "services": listed}
@@ -352,3 +299,12 @@ def test_running_code_is_judged_by_the_workers_of_the_same_services(releases):
         return find_running_code(app, "2", deployments, workers).value
 
     assert [find(), find("2", "2+Shop"), find("1", "2")] == ["unknown", "same", "other"]
+
+
+def test_report_escapes_the_names_of_skipped_values(releases, monkeypatch, capsys):
+    monkeypatch.setattr(state_scan, "VALUE_BYTES_MAX", 1)
+    fields = f'note = state("", name={HOSTILE!r}); parts = mapping(str)'
+    releases.serve(purchases=0, carts=1, fields=fields)
+    leftovers = releases.advise(fields=fields)
+    show_summary(Report([], [], leftovers, releases.checker.counts, releases.coverage))
+    assert r"title\x07\x9b\u202e\r\n forged in Cart/secret" in capsys.readouterr().err

@@ -35,9 +35,10 @@ def test_incompatible_code_is_refused_or_reported(
         for id in [node.call("Shop/remind/send", "secret")["invocationId"] for _ in range(8)]:
             describe = partial(node.admin, "GET", f"perdure/invocations/{id}")
             wait_for(describe, lambda row: row["status"] == "suspended")
-        write(tmp_path, 2, BROKEN)
+        write(tmp_path, 2, BROKEN.replace("@shop.handler\nasync def version", "async def version"))
         refused = terminal.type("reload", "--check", *url)
         assert refused.code == 1 and "Shop/remind: 8 invocations can't continue" in refused.err
+        assert "Shop/version: 1 change would break existing callers" in refused.err
         assert "secret" not in refused.err and "Checked 8 of 8" in refused.err
         assert len(node.admin("GET", "deployments")["deployments"]) == 1
 

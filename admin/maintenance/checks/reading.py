@@ -5,6 +5,8 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+import msgspec
+
 from perdure.admin.maintenance.checks.scopes import Scope, has_other_versions
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.core.errors import (
@@ -36,10 +38,22 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group, split_timer_key, state_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_key
-from perdure.node.invoker.check_items import read_journal, read_schedules, read_state
+from perdure.node.invoker.check_items import (
+    read_journal,
+    read_other_fields,
+    read_schedules,
+    read_state,
+)
 from perdure.node.invoker.session_statistics import find_idle_wait
-from perdure.node.registry.versions import Succession, succession_of
-from perdure.proto.check import Item, StoredJournal
+from perdure.node.registry.model import Handler
+from perdure.node.registry.versions import PROGRAM, Succession, succession_of
+from perdure.proto.check import (
+    Item,
+    RegisteredHandler,
+    RegisteredService,
+    StoredJournal,
+    StoredState,
+)
 from perdure.proto.check_exchange import service_of
 
 # The sample of each service's state, over all partitions.
@@ -146,18 +160,43 @@ class WorkReader:
         limit = max(STATE_SAMPLE_COUNT // self._gateway.partition_count, 1)
         for partition_key in self._partition_keys if self._has_predecessor else ():
             for service in keyed:
-                values, _ = read_state(self._store(partition_key), service, limit=limit)
-                yield [
-                    self._watch(partition_key, each, _hash_state, service, each.key, each.name)
-                    for each in values
-                ]
+                yield from self._sample_state(partition_key, service, limit)
             for each in read_schedules(store := self._store(partition_key)):
                 is_ours = service_of(each) in self._scope.services
                 yield (
                     [self._watch(partition_key, each, _hash_schedule, each.name)] if is_ours else []
                 )
-                if self._store(partition_key) is not store:
-                    raise PartitionUnavailable("the partition's tables were replaced")
+                self._require_store(partition_key, store)
+
+    def interfaces(self) -> Iterator[RegisteredService]:
+        """Yields the services that the code of a trial would replace.
+
+        They are the same on every node, so only the first partition's leader reports them.
+        """
+        if not self._scope.trial or 0 not in self._scope.partitions:
+            return
+        registry, program = self._registry.registry, self._deployment.metadata.get(PROGRAM)
+        for name, service in self._deployment.services.items():
+            owner = registry.deployments.get(registry.latest.get(name, ""))
+            if owner is not None and owner.metadata.get(PROGRAM) == program:
+                handlers = [*map(_describe_handler, service.handlers.values())]
+                yield RegisteredService(name, service.type.value, handlers)
+
+    def _sample_state(self, partition_key: int, service: str, limit: int) -> Iterator[list[Work]]:
+        def watch(state: StoredState) -> Work:
+            return self._watch(partition_key, state, _hash_state, service, state.key, state.name)
+
+        values, after = read_state(store := self._store(partition_key), service, limit=limit)
+        yield [*map(watch, values)]
+        if after is not None:
+            self._require_store(partition_key, store)
+            for each in read_other_fields(store, service, after):
+                yield [watch(each)]
+                self._require_store(partition_key, store)
+
+    def _require_store(self, partition_key: int, store: PartitionStore) -> None:
+        if self._store(partition_key) is not store:
+            raise PartitionUnavailable("the partition's tables were replaced")
 
     def _store(self, partition_key: int) -> PartitionStore:
         partition = partition_of(partition_key, self._gateway.partition_count)
@@ -216,6 +255,13 @@ class WorkReader:
                 return False
 
         return Work(item, (partition_key, names), is_current)
+
+
+def _describe_handler(handler: Handler) -> RegisteredHandler:
+    rules = handler.input
+    description = "*/*" if rules.is_open else rules.content_type or "none"
+    schema = msgspec.json.decode(rules.json_schema or b"{}")
+    return RegisteredHandler(handler.name, description, schema, handler.metadata)
 
 
 def _read_index(store: PartitionStore, lower: bytes, upper: bytes) -> list[bytes]:

@@ -1,8 +1,8 @@
 """One pass over a node's unfinished work: first a sample, and then everything else."""
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
 from typing import TypeVar
 
 from perdure.admin.maintenance.checks.findings import Findings
@@ -17,7 +17,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import MIB
 from perdure.core.structured_logging import logger
 from perdure.node.registry.versions import PROGRAM, VERSION
-from perdure.proto.check import Finding, StoredJournal, StoredState
+from perdure.proto.check import Finding, StoredJournal, StoredNames, StoredState, Survey
 from perdure.proto.check_exchange import ABORTED, CheckReport, CheckState, unchecked
 
 T = TypeVar("T")
@@ -29,6 +29,7 @@ _BATCH_COUNT, _BATCH_BYTES = 16, MIB
 _TRANSFER_S = 0.0003
 # A handler is skipped after this many of its replays have hung or crashed.
 _ABORTS_MAX = 3
+_NO_SURVEYS = "the worker is older than 0.9.0, so it can't detect renamed fields or broken callers"
 
 
 class VersionCheck:
@@ -101,9 +102,36 @@ class VersionCheck:
             self._found += len(page)
             await self._check_new_places(sample, page)
         await self._check_once(sample.ids())
-        async for batch in self._paced(self._reader.state_and_schedules()):
-            await self._send(batch)
+        await self._check_state_and_schedules()
+        for service in self._reader.interfaces():
+            for finding in filter(None, await self._review(service)):
+                self.findings.record(finding.group, finding, lambda: True)
         return sample.is_exhaustive
+
+    async def _check_state_and_schedules(self) -> None:
+        # The values themselves are too large to retain.
+        samples = defaultdict[str, list[tuple[str, Hashable, Callable[[], bool]]]](list)
+        async for batch in self._paced(self._reader.state_and_schedules()):
+            for work in batch:
+                if isinstance(work.item, StoredState):
+                    samples[work.item.service].append((work.item.name, work.key, work.is_current))
+            await self._send(batch)
+        for service, sample in samples.items():
+            findings = await self._review(StoredNames(service, [name for name, _, _ in sample]))
+            for (_, key, is_current), finding in zip(sample, findings, strict=False):
+                if finding is not None:
+                    self.findings.record(key, finding, is_current)
+
+    async def _review(self, survey: Survey) -> list[Finding | None]:
+        while True:
+            await self._pace.rest()
+            reply = await self._link.check([], survey)
+            self._pace.charge(reply.cpu_s + _TRANSFER_S)
+            if reply.survey_findings is not None:
+                return reply.survey_findings
+            if not reply.is_importing:
+                self._reason = _NO_SURVEYS
+                return []
 
     async def _check_new_places(self, sample: Sample, page: Page) -> None:
         with self._pace.measure():

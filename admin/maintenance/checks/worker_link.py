@@ -10,7 +10,7 @@ from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.core.limits import CHECK_REPLAY_MS
 from perdure.core.retry import Backoff
 from perdure.node.registry.discovery_protocol import DiscoveryResponse, Endpoint
-from perdure.proto.check import Item
+from perdure.proto.check import Item, Survey
 from perdure.proto.check_exchange import CHECK_MEDIA_TYPE, CheckReply, CheckRequest
 from perdure.proto.inspection_exchange import INSPECT_PATH
 
@@ -39,13 +39,13 @@ class WorkerLink:
         self._endpoint = Endpoint(uri=node.registry.registry.deployments[scope.deployment].uri)
         self._current = self._failed = ""
 
-    async def check(self, items: list[Item]) -> CheckReply:
-        """Returns the results for the first items, retrying until a worker responds.
+    async def check(self, items: list[Item], survey: Survey | None = None) -> CheckReply:
+        """Returns the results for the first items or a survey, retrying until a worker responds.
 
         Raises:
             CheckRefused: The worker can't or won't run the check.
         """
-        body = msgspec.msgpack.encode(CheckRequest(items, self._scope.trial))
+        body = msgspec.msgpack.encode(CheckRequest(items, self._scope.trial, survey))
         backoff = Backoff(_RETRY_MS_INITIAL, _RETRY_MS_MAX)
         while (reply := await self._request(body)) is None:
             self.problem, self._failed, self._current = "waiting for a worker", self._current, ""

@@ -13,12 +13,23 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from perdure.core.escaping import escape
-from perdure.proto.check import Finding, Item, Severity, StoredJournal, StoredSchedule, StoredState
+from perdure.proto.check import (
+    Finding,
+    Item,
+    RegisteredService,
+    Severity,
+    StoredJournal,
+    StoredNames,
+    StoredSchedule,
+    StoredState,
+    Survey,
+)
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.check import remedies, stored_state
+from perdure.sdk.serving.check.callers import compare_service
 from perdure.sdk.serving.check.error_classes import ErrorClassCheck
 from perdure.sdk.serving.check.problems import ReplayProblem, redact_description
 from perdure.sdk.serving.guard_advice import GuardTally
@@ -58,9 +69,8 @@ class Checker:
     def findings(self) -> list[Finding]:
         """The findings so far, sorted by severity and then from most to least frequent."""
         findings = [*self._groups.values()]
-        if not self._is_isolated:  # a stored name may contain a mapping's key
-            for state in self._states.values():
-                findings += state.find_renamed_fields()
+        for state in self._states.values():
+            findings += state.find_renamed_fields()
         order = get_args(Severity)
         return sorted(findings, key=lambda each: (order.index(each.severity), -each.count))
 
@@ -89,6 +99,20 @@ class Checker:
         self.counts["invocation"] += 1
         self._report("invocation", invocation, target, problem)
 
+    def review(self, survey: Survey) -> list[Finding | None]:
+        """Returns a result for each stored name, or a finding for each change to an interface.
+
+        The results don't depend on earlier items, which another process may have checked.
+        """
+        match survey:
+            case StoredNames(service, names):
+                check = self._find_state_check(service)
+                return check.review_names(names) if check else [None for _ in names]
+            case RegisteredService():
+                return [each.to_finding() for each in compare_service(self.app, survey)]
+            case _:
+                assert_never(survey)
+
     async def _replay(self, unit: str, name: str, recording: Recording) -> Finding | None:
         self.counts[unit] += 1
         target = f"{recording.service}/{recording.handler}"
@@ -109,15 +133,20 @@ class Checker:
 
     def _add_state(self, state: StoredState) -> Finding | None:
         self.counts[stored_state.UNIT] += 1
-        service: object = self.app.services.get(state.service)
-        if not isinstance(service, type):
-            return None  # no code will read it
-        if state.service not in self._states:
-            self._states[state.service] = stored_state.StateCheck(service, self.app.payloads)
-        if (unreadable := self._states[state.service].read(state)) is None:
+        check = self._find_state_check(state.service)
+        if check is None or (unreadable := check.read(state)) is None:
             return None
         example = "" if self._is_isolated else f"in {state.service}/{state.key}"
         return self._report(stored_state.UNIT, example, *unreadable)
+
+    def _find_state_check(self, name: str) -> stored_state.StateCheck | None:
+        """Returns None if no code will read the service's state."""
+        service: object = self.app.services.get(name)
+        if name not in self._states and isinstance(service, type):
+            self._states[name] = stored_state.StateCheck(
+                service, self.app.payloads, hides_names=self._is_isolated
+            )
+        return self._states.get(name)
 
     def _report(self, unit: str, example: str, target: str, problem: ReplayProblem) -> Finding:
         redacted = problem.redacted or problem.text

@@ -1,8 +1,11 @@
 """Checks that the fields of an object or workflow can read its stored state."""
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
+
+from msgspec.structs import replace
 
 from perdure.core.escaping import escape
 from perdure.proto.check import Finding, StoredState
@@ -14,26 +17,33 @@ from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.problems import ReplayProblem, explain_codec
 
 UNIT = "stored value"
-_UNUSED_NAMES_MAX = 20  # a mapping whose prefix has no slash leaves one name for each entry
+_UNUSED_NAMES_MAX = 20  # a mapping with an unusual prefix leaves one name for each entry
+_PREFIX = re.compile(r"[^/]*/|[^:]*:")
 
 
 class StateCheck:
-    """Reads the stored values of one class, as its handlers would."""
+    """Reads the stored values of one class, as its handlers would.
 
-    def __init__(self, service: type[Any], payloads: Payloads) -> None:
+    With ``hides_names``, findings omit stored names, which may contain a mapping's keys.
+    """
+
+    def __init__(self, service: type[Any], payloads: Payloads, *, hides_names: bool) -> None:
+        self._hides_names = hides_names
         self._service: str = service.service_name
         self._payloads = payloads
         self._fields = fields_of(service)
         self._used = set[str]()
-        self._unused = Counter[str]()
+        self._unused = Counter[str]()  # by prefix, or else by name
+        self._examples = dict[str, str]()  # one full name for each of these
 
     def read(self, state: StoredState) -> tuple[str, ReplayProblem] | None:
         """Returns the field and its problem, or None if the value causes no error."""
         attribute = self._find_attribute(state.name)
         if attribute is None:
-            name = "".join(state.name.partition("/")[:2])
-            if name in self._unused or len(self._unused) < _UNUSED_NAMES_MAX:
-                self._unused[name] += 1
+            stem = _find_prefix(state.name) or state.name
+            if stem in self._unused or len(self._unused) < _UNUSED_NAMES_MAX:
+                self._unused[stem] += 1
+                self._examples.setdefault(stem, state.name)
             return None
         self._used.add(attribute)
         field, target = self._fields[attribute], f"{self._service}.{attribute}"
@@ -52,25 +62,37 @@ class StateCheck:
 
     def find_renamed_fields(self) -> Iterator[Finding]:
         """Warns of values that no field reads, if there is also a field without any values."""
-        for name, count in self._unused.items():
-            is_mapping = name.endswith("/")
-            empty = [
-                attribute
-                for attribute, field in self._fields.items()
-                if attribute not in self._used and isinstance(field, MappingField) == is_mapping
-            ]
-            if empty:
-                yield Finding(
-                    kind="unused state",
-                    severity="warning",
-                    unit=UNIT,
-                    target=f"{self._service}.{name.rstrip('/')}",
-                    text="  now          no field has this name, and nothing is stored for "
-                    + " or ".join(empty),
-                    remedy=remedies.keep_state_name(empty[0], name, is_mapping=is_mapping),
-                    count=count,
-                    group=f"unused state {self._service}.{name}",
-                )
+        for stem, count in self._unused.items():
+            if finding := self._explain_unused(self._examples[stem], self._used):
+                yield replace(finding, count=count)
+
+    def review_names(self, names: list[str]) -> list[Finding | None]:
+        """Like ``find_renamed_fields``, but for the given names, and with one result for each."""
+        attributes = {name: self._find_attribute(name) for name in names}
+        used = {*filter(None, attributes.values())}
+        return [None if attributes[name] else self._explain_unused(name, used) for name in names]
+
+    def _explain_unused(self, name: str, used: set[str]) -> Finding | None:
+        prefix = _find_prefix(name)
+        empty = {each: field for each, field in self._fields.items() if each not in used}
+        mappings = [each for each in empty if isinstance(empty[each], MappingField) and prefix]
+        fields = [each for each in empty if isinstance(empty[each], StateField) and "/" not in name]
+        if not (candidates := mappings + fields):
+            return None
+        stored = prefix if mappings else name
+        subject, cause = stored.rstrip("/"), "no field has this name"
+        if self._hides_names:
+            stored = "OLD_NAME/" if mappings else "OLD_NAME"
+            subject, cause = candidates[0], "no field has the stored name"
+        return Finding(
+            kind="unused state",
+            severity="warning",
+            unit=UNIT,
+            target=f"{self._service}.{subject}",
+            text=f"  now          {cause}, and nothing is stored for {' or '.join(candidates)}",
+            remedy=remedies.keep_state_name(candidates[0], stored, is_mapping=bool(mappings)),
+            group=f"unused state {self._service}.{subject}",
+        )
 
     def _find_attribute(self, name: str) -> str | None:
         """Returns the field with this stored name, or else the mapping with the longest prefix."""
@@ -82,3 +104,8 @@ class StateCheck:
             elif name.startswith(prefix := field.prefix or ""):
                 prefixes[attribute] = len(prefix)
         return max(prefixes, key=prefixes.__getitem__, default=None)
+
+
+def _find_prefix(name: str) -> str:
+    """Returns the start of a stored name if it looks like a mapping's prefix, or else ""."""
+    return match[0] if (match := _PREFIX.match(name)) else ""

@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Container
 
+from perdure.proto.check import Survey
 from perdure.proto.check_exchange import service_of, unchecked
 from perdure.sdk.serving import loaded_code
 from perdure.sdk.serving.app import App
@@ -56,7 +57,9 @@ async def _serve(worker: WorkerLink, app: App, unloaded: Container[str]) -> None
     while True:
         started = time.process_time()
         item = worker.receive()
-        if service_of(item) in unloaded:
+        if isinstance(item, Survey):
+            worker.send(Message.FINISHED, (checker.review(item), time.process_time() - started))
+        elif service_of(item) in unloaded:
             finding = unchecked(item, "import", "importing the program doesn't declare the service")
             worker.send(Message.FINISHED, (finding, 0.0))
         else:

@@ -4,7 +4,7 @@ import asyncio
 
 from perdure.core import limits
 from perdure.core.timer import Timer
-from perdure.proto.check import Finding, Item
+from perdure.proto.check import Finding, Item, Survey
 from perdure.proto.check_exchange import ABORTED, CheckReply, CheckRequest, unchecked
 from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.inspection.description import describe_program, list_handlers
@@ -56,10 +56,13 @@ class _CheckProcess:
             try:
                 await asyncio.wait([process.loading], timeout=_IMPORT_WAIT_S)
                 if not process.loading.done():
-                    is_late = asyncio.get_running_loop().time() > self._import_deadline
-                    return CheckReply(refusal="importing the program timed out" if is_late else "")
+                    if asyncio.get_running_loop().time() > self._import_deadline:
+                        return CheckReply(refusal="importing the program timed out")
+                    return CheckReply(is_importing=True)
                 if (problem := process.loading.result()) is not None:
                     return CheckReply(refusal=problem)
+                if request.survey is not None:
+                    return await self._review(process, request.survey)
                 return await self._check_items(process, request.items)
             finally:
                 if self._process is not None:
@@ -79,11 +82,21 @@ class _CheckProcess:
             setup = CheckSetup(
                 describe_program(app), list_handlers(app), describe_codec(app), on_disk
             )
-            self._process, self._trial = ReplayProcess(app, "check_child", setup), trial
+            self._process = ReplayProcess(app, "check_child", setup, is_new_code=bool(trial))
+            self._trial = trial
             self._import_deadline = (
                 asyncio.get_running_loop().time() + limits.CHECK_IMPORT_MS / 1000
             )
         return self._process
+
+    async def _review(self, process: ReplayProcess, survey: Survey) -> CheckReply:
+        try:
+            async with asyncio.timeout(limits.CHECK_REPLAY_MS / 1000):
+                findings, cpu_s = await process.request(survey)
+        except (TimeoutError, ProcessDied) as error:
+            self.close()
+            return CheckReply(refusal=str(error) or "its process stopped responding")
+        return CheckReply(survey_findings=findings, cpu_s=cpu_s)
 
     async def _check_items(self, process: ReplayProcess, items: list[Item]) -> CheckReply:
         loop, seconds = asyncio.get_running_loop(), limits.CHECK_REPLAY_MS / 1000

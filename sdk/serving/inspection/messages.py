@@ -1,8 +1,9 @@
 """The messages between a worker and the process that runs an inspection or a check for it.
 
 For an inspection, the worker sends a ``Program`` with a ``HandlerName``, and then a ``Replay`` once
-the program has loaded. For a check, it sends a ``CheckSetup``, and then one item at a time. The
-process sends ``(Message, value)`` tuples. Every message is pickled and prefixed with its length.
+the program has loaded. For a check, it sends a ``CheckSetup``, and then one item or survey at a
+time. The process sends ``(Message, value)`` tuples. Every message is pickled and prefixed with its
+length.
 """
 
 import enum

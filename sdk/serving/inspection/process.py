@@ -88,9 +88,15 @@ class ProcessDied(Exception):
 
 
 class ReplayProcess:
-    """The worker's handle on a process that runs ``module``, which first receives ``setup``."""
+    """The worker's handle on a process that runs ``module``, which first receives ``setup``.
 
-    def __init__(self, app: BaseApp, module: str, setup: object) -> None:
+    With ``is_new_code``, the process gets the environment of a new worker. Otherwise, it also gets
+    the variables that this worker's program has added, for example from a ``.env`` file.
+    """
+
+    def __init__(
+        self, app: BaseApp, module: str, setup: object, *, is_new_code: bool = False
+    ) -> None:
         self._app = app
         program = pack(setup)
         self._socket, theirs = socket.socketpair()
@@ -103,6 +109,7 @@ class ReplayProcess:
                     stdout=DEVNULL,
                     stderr=DEVNULL,
                     env=app._origin.environment,
+                    inherits_env=not is_new_code,
                 )
         except OSError:
             self._socket.close()

@@ -53,7 +53,7 @@ def program(broken: str = "") -> App:
         await perdure.signal("other" if broken == "signal" else "second", str)
 
     class Cart(Object, elsewhere=True):
-        note = state(0 if broken == "state" else "")
+        note = state(0 if broken == "state" else "", name="new" if broken == "field" else "note")
 
         @handler
         async def write(self) -> None:
@@ -63,6 +63,8 @@ def program(broken: str = "") -> App:
 
 
 class Node(SingleNode):
+    knows_surveys = True
+
     def __init__(self) -> None:
         super().__init__(Random(0), 60)
         self.items, self.respond = [], None
@@ -79,6 +81,9 @@ class Node(SingleNode):
         self._config = replace(self._config, invoker=replace(self._config.invoker, **settings))
 
     async def check(self, app: App, request) -> CheckReply:
+        if request.survey is not None:
+            findings = Checker(app, is_isolated=True).review(request.survey)
+            return CheckReply(survey_findings=findings if self.knows_surveys else None)
         self.items.append(item := request.items[0])
         if self.respond is not None:
             return self.respond(item)
@@ -248,16 +253,28 @@ def test_removed_handler_is_reported(node: Node, broken: str) -> None:
         assert await node.flagged() == {"Shop/rare": 2}
 
 
-def test_unreadable_state_is_reported_until_it_is_replaced(node: Node) -> None:
+@pytest.mark.parametrize("broken", ["state", "field"])
+def test_unreadable_state_is_reported_until_it_is_replaced(node: Node, broken: str) -> None:
     @node.play
     async def _() -> None:
         await node.send("Cart/alice/write")
-        await node.release("state")
+        await node.release(broken)
         [(_, what)] = await node.problems()
         assert "Cart.note" in what and "alice" not in what and "secret" not in what
         await node.admin("POST", "/services/Cart/state", {"object_key": "alice", "new_state": {}})
         await asyncio.sleep(30)
         assert await node.problems() == []
+
+
+def test_report_mentions_what_an_older_worker_leaves_out(node: Node) -> None:
+    node.knows_surveys = False
+
+    @node.play
+    async def _() -> None:
+        await node.send("Cart/alice/write")
+        await node.release("field")
+        report = await node.report()
+        assert report["state"] == "done" and "renamed fields" in report["reason"]
 
 
 def test_schedule_is_reported_until_it_is_deleted(node: Node) -> None:

@@ -1,6 +1,7 @@
 """A worker runs the background check in a separate process, where a replay can do no harm."""
 
 import asyncio
+import os
 import sys
 from importlib import import_module
 from types import SimpleNamespace
@@ -56,7 +57,7 @@ def app(tmp_path, monkeypatch):
     (tmp_path / "checked.py").write_text(PROGRAM)
     monkeypatch.syspath_prepend(tmp_path)
     app = import_module("checked").app
-    app._origin = Origin("checked", str(tmp_path), program="checked.py")
+    app._origin = Origin("checked", str(tmp_path), dict(os.environ), "checked.py")
     yield app
     del sys.modules["checked"]
 
@@ -104,6 +105,13 @@ def test_trial_loads_the_files_and_hides_the_message_of_their_error(app, tmp_pat
     (tmp_path / "checked.py").write_text("raise KeyError('SECRET'.lower())")
     refusal = check(app, "nothing", trial="1").refusal
     assert "KeyError" in refusal and "checked.py:1" in refusal and "secret" not in refusal
+
+
+def test_trial_lacks_the_variables_that_the_old_code_has_set(app, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("SHOP_SETTING", "old")
+    line = 'assert os.environ.setdefault("SHOP_SETTING", "new") == "new"'
+    (tmp_path / "checked.py").write_text(PROGRAM + line)
+    assert check(app, "nothing", trial="1").findings == [None]
 
 
 def test_check_obeys_the_rules_for_inspection() -> None:
