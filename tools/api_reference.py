@@ -42,6 +42,7 @@ _SECTIONS = {
         "step StepOptions Step Retry current_step CurrentStep resource",
     ),
     "Exactly-once transactions": ("", "create_step_table step_table prune_step_table"),
+    "Transactional outbox": ("", "Outbox OutboxCall create_outbox_table outbox_table"),
     "Time, randomness and context": ("", "now sleep_until rng uuid4 invocation Info label logger"),
     "Signals and awakeables": ("", "signal awakeable Awakeable resolve reject"),
     "Sagas, versioning and long loops": ("", "Saga changed continue_as_new"),
@@ -104,6 +105,7 @@ _RETURNED = {
     "sdk.api.sync": "SyncStep SyncHandler SyncBoundHandler SyncCallOptions SyncSent sync.Entries "
     "sync.Promise",
     "sdk.client.async_client": "ClientCall",
+    "sdk.outbox.outbox": "OutboxCall",
     "sdk.client.selection": "Page Refusal RetryNote",
     "sdk.client.started": "Status Events",
     "sdk.client.sync_client": "SyncCall SyncStarted SyncListed",

@@ -18,6 +18,7 @@ from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.testing.engine_in_test import EngineInTest
 from perdure.embed.testing.errors import ReplayDiffers, Stuck
 from perdure.embed.testing.fixture_hooks import FixtureHooks
+from perdure.embed.testing.outbox_delivery import OutboxDelivery
 from perdure.embed.testing.outside_waits import RunId, Wait
 from perdure.embed.testing.run_state import RunState
 from perdure.embed.testing.service_link import Interruption
@@ -69,6 +70,8 @@ class EngineDriver:
         self._answered = set[Wait]()  # the waits for which `_meanwhile` has been called
         self._hooks = self._services.hooks = FixtureHooks(self._engine, seed)
         self.tries = self._hooks.tries
+        self._outbox = OutboxDelivery(self._services, self._engine.clock, lambda: self.now)
+        self._engine.deliver_outbox = self._outbox.deliver
         self._watchdog = Watchdog(self._engine, self._services, terminal)
 
     @property
@@ -93,6 +96,8 @@ class EngineDriver:
         ``replay="once"`` mode, newly completed invocations are then replayed to check for
         determinism.
         """
+        if self._outbox.poll():
+            self._do(self._open(None))
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
             if self._services.replay == "once":
@@ -236,6 +241,9 @@ class EngineDriver:
             self._engine.link.interruption, self._interruption = self._interruption, None
             for pattern in self._limits:
                 await self._send_limit(pattern)
+        if self._outbox.poll():  # these calls precede the test's next request
+            self._services.use_context()
+            await self._engine.settle(lambda: False, self._engine.clock.now_ms())
 
     async def _send_limit(self, pattern: str) -> None:
         await self._engine.admin.request("PUT", "/perdure/limits", self._limits[pattern], _JSON)

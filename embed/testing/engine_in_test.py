@@ -31,6 +31,7 @@ from perdure.sdk.client.async_client import Client
 from perdure.sdk.runtime.payloads import UNCHANGED
 from perdure.sdk.serving.replay import Recording
 from perdure.server.host_process import HostProcess
+from perdure.server.node import Node
 from perdure.storage.memory import MemoryStorage
 from perdure.storage.wal import WalSizes
 
@@ -92,6 +93,8 @@ class EngineInTest:
         # Returns whether an invocation is backing off for a step that doesn't seem endless.
         self.has_finite_retries: Callable[[str], bool] = lambda _: False
         self.has_endless_step = False
+        # Proposes the calls that were committed to an outbox, and returns whether there were any.
+        self.deliver_outbox: Callable[[Node], bool] = lambda _: False
         self.calls = Counter[str]()  # the attempts of each handler
 
     async def open(self, link: ServiceLink) -> None:
@@ -278,6 +281,13 @@ class EngineInTest:
     def _is_endless(self, id: InvocationId, failures: int) -> bool:
         return failures > FAILURES_MAX and not self.has_finite_retries(format_invocation_id(id))
 
+    def _read_outbox(self, node: Node, quiet: asyncio.Future[None]) -> bool:
+        try:
+            return self.deliver_outbox(node)
+        except Exception as error:  # bulkhead: fails the test instead of its event loop
+            quiet.set_exception(error)
+            return True
+
     def _on_idle(self, next_timer_s: float | None) -> bool:
         """Moves the test forward when the event loop has nothing to run.
 
@@ -292,6 +302,8 @@ class EngineInTest:
             return True
         if self._node is None or self._quiet is None or self._quiet.done():
             return False
+        if self._read_outbox(self._node.node, self._quiet):
+            return True
         partitions = self._node.node.partitions
         if (lsns := [each.processor.store.applied_lsn for each in partitions]) != self._idle_lsns:
             self._idle_lsns = lsns

@@ -30,9 +30,11 @@ def redirect_clients(driver: EngineDriver) -> Callable[[], None]:
     if delivery := sys.modules.get("perdure.django.delivery"):
         delivery.sent.clear()
     previous, redirection.engine = redirection.engine, _Engine(driver)
+    previous_outbox, redirection.outbox = redirection.outbox, driver._outbox
 
     def restore() -> None:
-        redirection.engine = previous
+        redirection.engine, redirection.outbox = previous, previous_outbox
+        driver._outbox.close()
 
     return restore
 

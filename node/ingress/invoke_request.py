@@ -15,14 +15,11 @@ from perdure.core.errors import BadRequest, MethodNotAllowed
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.host_names import HOST_HEADER
 from perdure.engine.commands.commands import Invoke
-from perdure.engine.pools.scopes import ScopeError, check_scope, parse_flow, parse_priority
+from perdure.engine.pools.scopes import ScopeError, check_scope
 from perdure.engine.tables.invocations import (
-    PRIORITY_DEFAULT,
-    FlowControl,
     HandlerKind,
     Source,
     SourceKind,
-    make_flow,
 )
 from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.content_types import check_input
@@ -31,7 +28,7 @@ from perdure.node.ingress.routes import Call, normalize
 from perdure.node.registry import calls, unique
 from perdure.node.registry.call_options import OPTION_HEADERS
 from perdure.node.registry.callee import find_long_key
-from perdure.node.registry.calls import HandlerCall
+from perdure.node.registry.calls import HandlerCall, read_flow
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.coalescing import CoalescingRule
 from perdure.proto.automatic_keys import is_automatic
@@ -119,7 +116,7 @@ def make_invoke(
     delay_ms = parse_delay_ms(query["delay"]) if "delay" in query else None
     limit_key = fields.get("x-restate-limit-key", query.get("limit-key", ""))
     has_flow = call.scope is not None or limit_key or PRIORITY_HEADER in fields
-    flow = _flow(call.scope, limit_key, fields.get(PRIORITY_HEADER)) if has_flow else None
+    flow = read_flow(call.scope, limit_key, fields.get(PRIORITY_HEADER)) if has_flow else None
     if delay_ms is not None and not call.is_send:
         raise BadRequest(_ONLY_SENDS_DELAY)
     if (problem := find_long_key(call.key, idempotency_key)) is not None:
@@ -238,14 +235,3 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
             check_scope(call.scope)
         except ScopeError as error:
             raise BadRequest(str(error)) from error
-
-
-def _flow(scope: str | None, limit_key: str, priority: str | None) -> FlowControl | None:
-    try:
-        number = parse_priority(priority) if priority is not None else PRIORITY_DEFAULT
-        flow = parse_flow(scope or "", limit_key)
-        if flow is None or number == flow.priority:
-            return flow
-        return make_flow(flow.scope, flow.limit_key, number)
-    except ScopeError as error:
-        raise BadRequest(str(error)) from error

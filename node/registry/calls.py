@@ -17,9 +17,17 @@ from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.labels import merge_labels
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.notifications import input_entry
-from perdure.engine.pools.scopes import ScopeError
+from perdure.engine.pools.scopes import ScopeError, parse_flow, parse_priority
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import CallerSink, FlowControl, HandlerKind, Source, Target
+from perdure.engine.tables.invocations import (
+    PRIORITY_DEFAULT,
+    CallerSink,
+    FlowControl,
+    HandlerKind,
+    Source,
+    Target,
+    make_flow,
+)
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS, resolve_host, resolve_options
@@ -114,6 +122,18 @@ def resolve(
     if pools is None:
         return made
     return enter_pools(made, pools, headers, call.input)
+
+
+def read_flow(scope: str | None, limit_key: str, priority: str | None) -> FlowControl | None:
+    """Parses a call's scope, limit key and priority. Raises ``BadRequest`` if one is invalid."""
+    try:
+        number = parse_priority(priority) if priority is not None else PRIORITY_DEFAULT
+        flow = parse_flow(scope or "", limit_key)
+        if flow is None or number == flow.priority:
+            return flow
+        return make_flow(flow.scope, flow.limit_key, number)
+    except ScopeError as error:
+        raise BadRequest(str(error)) from error
 
 
 def add_options(

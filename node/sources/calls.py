@@ -14,17 +14,21 @@ from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.sources import sample_sink
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
+from perdure.engine.tables.invocations import FlowControl, HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
 from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
 from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.node.registry import unique
+from perdure.node.registry.call_options import OPTION_HEADERS
 from perdure.node.registry.callee import find_long_key, new_invocation_id
-from perdure.node.registry.calls import add_options, enter_pools
+from perdure.node.registry.calls import add_options, enter_pools, read_flow
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
-from perdure.node.registry.pool_members import HandlerPools
+from perdure.node.registry.pool_members import PRIORITY_HEADER, HandlerPools
 from perdure.node.sources.interface import SourceRecord
+from perdure.node.sources.outbox_records import UNREADABLE_HEADERS, read_send
+from perdure.proto.input_declarations import SENDER_HEADER, is_same
+from perdure.proto.outbox import RESERVED_PREFIXES, SendOptions
 
 # Larger records are parked without their value, provided that the source retains a copy.
 SOURCE_PARKED_BYTES_MAX = 1 * MIB
@@ -35,8 +39,7 @@ SUBSCRIPTION_HEADER = "restate.subscription.id"
 
 The name is the one used by Restate's server, which existing handlers rely on.
 """
-_RESERVED = ("x-restate-", "x-perdure-", "restate.")
-"""Prefixes of headers that are stripped from records, because only the server may set them."""
+_NO_OPTIONS = SendOptions()
 
 
 class Callee(msgspec.Struct, frozen=True):
@@ -73,6 +76,7 @@ class RecordCalls:
         self._source_partition = source_partition
         self._clock = clock
         self._entropy = entropy
+        self._is_outbox = subscription.source.startswith("postgres:")
         self._created = subscription.created
         # The seek version is part of the ID, so that records replayed after a seek run again.
         self._series = f"{subscription.created}.{subscription.seek_version}"
@@ -89,85 +93,145 @@ class RecordCalls:
         """
         if record.problem:
             raise ValueError(record.problem)
+        try:
+            if not self._is_outbox:
+                headers = [each for each in record.headers if not _is_reserved(each[0])]
+                command = self._make(callee, record, headers, era)
+                return self._add_options(command, callee, headers, record.value or b"")
+            return self._make_send(callee, *read_send(record), era)
+        except BadRequest as error:
+            raise ValueError(error.message) from error
+
+    def _make_send(
+        self, callee: Callee, record: SourceRecord, options: SendOptions, era: int | None
+    ) -> Invoke:
+        """Builds the command for an outbox row, which has the options of an ordinary send."""
+        _check_send(callee, options)
+        headers, inputs = [*record.headers], callee.route.inputs
+        # The sender's declaration is worth storing only if the call may have to wait for new code.
+        if options.declaration and inputs and not is_same(options.declaration, inputs[-1].declared):
+            headers.append((SENDER_HEADER, options.declaration))
+        flow = read_flow(options.scope, options.limit_key, dict(headers).get(PRIORITY_HEADER))
+        if options.delay_ms or options.idempotency_key is not None:
+            # As samples, these would stall the subscription: a delayed call until it is due, and
+            # duplicates forever, because their invocation reports only one of their completions.
+            era = None
+        command = self._make(callee, record, headers, era, options, flow)
+        return self._add_options(command, callee, headers, record.value or b"", options.sent_at_ms)
+
+    def _make(
+        self,
+        callee: Callee,
+        record: SourceRecord,
+        headers: list[tuple[str, str]],
+        era: int | None,
+        options: SendOptions = _NO_OPTIONS,
+        flow: FlowControl | None = None,
+    ) -> Invoke:
         kind = callee.route.reusable_kind or callee.route.handler.kind
         key = None if kind == HandlerKind.SERVICE else read_key(record.key)
         target, coalescing = Target(callee.service, callee.handler, key, kind), None
-        if kind == HandlerKind.WORKFLOW_RUN:
-            id = new_invocation_id(target, None, self._clock, self._entropy)
+        is_keyed = options.idempotency_key is not None
+        if kind == HandlerKind.WORKFLOW_RUN or is_keyed:
+            id = new_invocation_id(
+                target, options.idempotency_key, self._clock, self._entropy, flow
+            )
         else:
             names = (self._id, self._series, self._source_partition, record.id)
             uuid = source_record_uuid(record.created_at_ms, *names)
             # Keyless calls run in the partition that reads them, which saves a message.
-            partition_key = self._partition_key if key is None else key_partition_key(key)
+            owner = options.scope or key
+            partition_key = self._partition_key if owner is None else key_partition_key(owner)
             if callee.coalescing_rule is not None:
-                partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record)
+                partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record, flow)
             id = make_invocation_id(partition_key, uuid)
-        completion_ms, journal_ms = callee.route.effective.retention(handler_kind(kind), False)
-        headers = [(SUBSCRIPTION_HEADER, self._id)]
-        headers += [each for each in record.headers if not _is_reserved(each[0])]
-        input = input_entry(headers, record.value or b"")
+        completion_ms, journal_ms = callee.route.effective.retention(handler_kind(kind), is_keyed)
+        input = input_entry([(SUBSCRIPTION_HEADER, self._id), *headers], record.value or b"")
         if len(input) > MESSAGE_BYTES_MAX:
             raise ValueError(
                 f"it is {len(input)} bytes, but a handler's input is limited to {MESSAGE_BYTES_MAX}"
             )
-        sink = None
+        sink, execute_at_ms = None, 0
         if era is not None:
             sink = sample_sink(self._id, self._source_partition, self._created, era)
-        command = Invoke(
+        if options.delay_ms:
+            execute_at_ms = (options.sent_at_ms or self._clock.now_ms()) + options.delay_ms
+        return Invoke(
             id=id,
             target=target,
             source=self._source,
             sink=sink,
-            execute_at_ms=0,
-            idempotency_key=None,
+            execute_at_ms=execute_at_ms,
+            idempotency_key=options.idempotency_key,
             completion_retention_ms=completion_ms,
             journal_retention_ms=journal_ms,
             input=input,
+            flow=flow,
             coalescing=coalescing,
         )
+
+    def _add_options(
+        self,
+        command: Invoke,
+        callee: Callee,
+        headers: list[tuple[str, str]],
+        body: bytes,
+        sent_at_ms: int = 0,
+    ) -> Invoke:
+        """Applies the unique key, labels, deadline, host and pools of a call and its handler."""
         route = callee.route
         is_unique = unique.METADATA in route.handler.metadata
-        if callee.pools is None and route.call_options is None and not is_unique:
+        if (
+            callee.pools is None
+            and route.call_options is None
+            and not (is_unique or self._is_outbox)
+        ):
             return command
-        fields, body = {name.lower(): text for name, text in headers}, record.value or b""
-        if is_unique or route.call_options is not None:
-            try:
-                if is_unique:
-                    command = unique.claim_key(command, route.handler, fields, body)
-                if route.call_options is not None:
-                    command = add_options(command, route, fields, body, self._clock.now_ms())
-            except BadRequest as error:
-                raise ValueError(error.message) from error
+        fields = {name.lower(): text for name, text in headers} | {SUBSCRIPTION_HEADER: self._id}
+        if is_unique or unique.HEADER in fields:
+            command = unique.claim_key(command, route.handler, fields, body)
+        if route.call_options is not None or not OPTION_HEADERS.isdisjoint(fields):
+            command = add_options(command, route, fields, body, sent_at_ms or self._clock.now_ms())
         return command if callee.pools is None else enter_pools(command, callee.pools, fields, body)
 
 
 @lru_cache(maxsize=256)
 def _is_reserved(header: str) -> bool:
-    return header.lower().startswith(_RESERVED)
+    return header.lower().startswith(RESERVED_PREFIXES)
+
+
+def _check_send(callee: Callee, options: SendOptions) -> None:
+    """Raises ``ValueError`` if a handler doesn't accept a row's idempotency key or delay."""
+    route, rule = callee.route, callee.coalescing_rule
+    has_key = options.idempotency_key is not None
+    if has_key and route.handler.kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind:
+        raise ValueError("a workflow runs once per key, so it doesn't accept an idempotency key")
+    problem = find_long_key(None, options.idempotency_key)
+    if problem is None and rule is not None:
+        problem = rule.find_problem(has_idempotency_key=has_key, is_delayed=options.delay_ms > 0)
+    if problem is not None:
+        raise ValueError(problem)
 
 
 def _coalesce(
-    callee: Callee, rule: CoalescingRule, record: SourceRecord
+    callee: Callee, rule: CoalescingRule, record: SourceRecord, flow: FlowControl | None
 ) -> tuple[int, CoalescingOptions]:
     """Assigns a record to a group of calls for batching or debouncing.
 
     Returns the group's partition key, and the coalescing options for the ``Invoke`` command.
 
     Raises:
-        ValueError: The record can't be part of a batch.
+        BadRequest: The record can't be part of a batch.
     """
-    try:
-        return rule.assign_group(
-            CoalescedCall(
-                service=callee.service,
-                handler=callee.handler,
-                input=record.value or b"",
-                headers={name.lower(): text for name, text in record.headers},
-                flow=None,
-            )
+    return rule.assign_group(
+        CoalescedCall(
+            service=callee.service,
+            handler=callee.handler,
+            input=record.value or b"",
+            headers={name.lower(): text for name, text in record.headers},
+            flow=flow,
         )
-    except BadRequest as error:
-        raise ValueError(error.message) from error
+    )
 
 
 def read_key(key: bytes | None) -> str:
@@ -206,5 +270,11 @@ def park(
 
 
 def unpark(row: ParkedRecord) -> SourceRecord:
-    """Converts a parked record back to a source record."""
+    """Converts a parked record back to a source record.
+
+    Raises:
+        ValueError: The record's headers are lost, so it might run for the wrong tenant.
+    """
+    if row.reason.startswith(UNREADABLE_HEADERS):
+        raise ValueError("the row was parked without its headers: send the call again")
     return SourceRecord(row.id, row.key, row.value, row.headers, row.parked_at_ms)

@@ -5,6 +5,16 @@ from typing import NamedTuple
 import msgspec
 
 from perdure.node.sources.interface import SourceRecord
+from perdure.proto.outbox import (
+    OPTIONS,
+    RESERVED_PREFIXES,
+    SendOptions,
+    decode_headers,
+    is_option_header,
+)
+
+UNREADABLE_HEADERS = "its headers can't be read"
+"""The start of the reason for a row that was parked without its headers, in any release."""
 
 
 class Row(NamedTuple):
@@ -25,13 +35,12 @@ def read_row(row: Row) -> SourceRecord:
     An invalid row doesn't raise an error. The record's ``problem`` field gives the reason instead.
     """
     headers, problem = tuple[tuple[str, str], ...](), row.problem
+    try:
+        headers = decode_headers(row.headers)
+    except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
+        problem = problem or f"{UNREADABLE_HEADERS}: {error}"
     if not row.created_us:
         problem = "its created_at isn't between 1970 and 9999"
-    elif not problem:
-        try:
-            headers = _headers(row.headers)
-        except (msgspec.MsgspecError, RecursionError) as error:
-            problem = f"its headers can't be read: {error}"
     return SourceRecord(
         f"{row.id}@{row.created_us}",
         row.key.encode() if isinstance(row.key, str) else row.key,
@@ -42,9 +51,25 @@ def read_row(row: Row) -> SourceRecord:
     )
 
 
-def _headers(text: str | bytes | None) -> tuple[tuple[str, str], ...]:
-    """Parses the JSON ``headers`` column, ignoring values that aren't strings."""
-    decoded = msgspec.json.decode(text) if text else None
-    if not isinstance(decoded, dict):
-        return ()
-    return tuple((name, value) for name, value in decoded.items() if isinstance(value, str))
+def read_send(record: SourceRecord) -> tuple[SourceRecord, SendOptions]:
+    """Returns a row with the input and headers that its handler receives, and the row's options.
+
+    This is separate from ``read_row``, so that a parked row retains its options.
+
+    Raises:
+        ValueError: The options are invalid.
+    """
+    headers, options, value = [], SendOptions(), record.value
+    try:
+        for name, text in record.headers:
+            if name == OPTIONS:
+                options = msgspec.json.decode(text, type=SendOptions)
+            elif is_option_header(name.lower()):
+                headers.append((name.lower(), text))
+            elif not name.lower().startswith(RESERVED_PREFIXES):
+                headers.append((name, text))
+        if options.is_base64:
+            value = msgspec.json.decode(value or b"", type=bytes)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(f"its options are invalid, or need a newer release: {error}") from error
+    return msgspec.structs.replace(record, value=value, headers=tuple(headers)), options

@@ -83,6 +83,9 @@ if TYPE_CHECKING:
     from perdure.sdk.errors import TerminalError as TerminalError
     from perdure.sdk.errors import UndecodablePayload as UndecodablePayload
     from perdure.sdk.errors import Unreachable as Unreachable
+    from perdure.sdk.outbox.outbox import Outbox as Outbox
+    from perdure.sdk.outbox.table import create_outbox_table as create_outbox_table
+    from perdure.sdk.outbox.table import outbox_table as outbox_table
     from perdure.sdk.retries import Retry as Retry
     from perdure.sdk.runtime.logs import logger as logger
     from perdure.sdk.runtime.propagation import propagate as propagate
@@ -117,6 +120,8 @@ _MODULES = {
     "sdk.api.mappings": "mapping",
     "sdk.api.middleware": "Attempt handler_middleware step_middleware",
     "sdk.steps.once.table": "create_step_table step_table",
+    "sdk.outbox.outbox": "Outbox",
+    "sdk.outbox.table": "create_outbox_table outbox_table",
     "sdk.api.promises": "promise",
     "sdk.runtime.propagation": "propagate",
     "sdk.api.resources": "resource",

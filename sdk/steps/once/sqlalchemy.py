@@ -1,16 +1,16 @@
 """The adapter for SQLAlchemy sessions and connections."""
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
-from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.orm import Session
 
 from perdure.sdk.steps.once.cursors import checked_class
 from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result
 from perdure.sdk.steps.once.guard import CONTROLS, current_guard
+from perdure.sdk.steps.once.sqlalchemy_sessions import execute, find_bind, unscoped
 from perdure.sdk.steps.once.sqlite import begin_writing
 from perdure.sdk.steps.once.statements import to_text
 
@@ -22,8 +22,6 @@ _SEVERAL_BINDS = (
     "its session isn't bound to a default database. Pass the engine that the step writes to as "
     "the session's `bind`"
 )
-# A dummy write, which makes a session with read/write routing choose its primary database.
-_WRITE = sa.update(sa.table(TABLE))
 
 
 class SqlAlchemyDatabase(Database):
@@ -32,7 +30,7 @@ class SqlAlchemyDatabase(Database):
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
         self.arguments = (opened,)
-        self._opened = _unscoped(opened)
+        self._opened = unscoped(opened)
         self._owner = self._opened  # the synchronous session or connection
         self._transaction: Any = None
         self._driver: Any = None
@@ -57,10 +55,7 @@ class SqlAlchemyDatabase(Database):
             begin_writing(self, self._driver)
 
     def execute(self, statement: str, *values: Any) -> Result:
-        names = [f"value{number}" for number in range(len(values))]
-        filled = statement.format(*(f":{name}" for name in names)) if values else statement
-        result = self.connection.execute(sa.text(filled), dict(zip(names, values, strict=True)))
-        return Result(result.all(), 0) if result.returns_rows else Result([], result.rowcount)
+        return execute(self.connection, statement, values)
 
     def is_open(self) -> bool:
         if not self._transaction.is_active or self.connection.invalidated:
@@ -99,14 +94,9 @@ class SqlAlchemyDatabase(Database):
         return self.is_step and bool(self._transaction.is_active)
 
     def _find_bind(self) -> Any:
-        try:
-            return self._owner.get_bind(clause=_WRITE)
-        except sa.exc.UnboundExecutionError:
-            attributes = vars(self._owner)  # SQLAlchemy 2.0 keeps `binds` private
-            binds = {*attributes.get("binds", attributes.get("_Session__binds", {})).values()}
-        if len(binds) != 1:
+        if (bind := find_bind(self._owner, TABLE)) is None:
             raise Refused(self.name, _SEVERAL_BINDS)
-        return binds.pop()
+        return bind
 
     def _is_autocommit(self, connection: Any) -> bool:
         if self.dialect == "sqlite":
@@ -136,7 +126,7 @@ class AsyncSqlAlchemyDatabase(SqlAlchemyDatabase):
 
 
 def find_class(opened: Any, is_async: bool) -> type[Database] | None:
-    opened = _unscoped(opened)
+    opened = unscoped(opened)
     if is_async:
         return AsyncSqlAlchemyDatabase if hasattr(opened, "run_sync") else None
     return SqlAlchemyDatabase if isinstance(opened, Session | sa.Connection) else None
@@ -170,12 +160,6 @@ def define_table(metadata: Any, index: str, schema: str | None) -> Any:
         mysql_engine="InnoDB",
         mariadb_engine="InnoDB",
     )
-
-
-def _unscoped(opened: Any) -> Any:
-    extension = sys.modules.get("sqlalchemy.ext.asyncio")  # it can't be imported without greenlet
-    kinds = (scoped_session, extension.async_scoped_session) if extension else (scoped_session,)
-    return opened() if isinstance(opened, kinds) else opened
 
 
 def _on_statement(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:

@@ -6,7 +6,6 @@ changes here.
 """
 
 import asyncio
-import sys
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from datetime import datetime
@@ -17,17 +16,17 @@ import msgspec
 from asgiref.sync import sync_to_async
 
 from perdure.core.clock import SystemClock, sleep
-from perdure.core.labels import APPLIED_HEADER
 from perdure.django import round_trips
 from perdure.django.commits import call_outside_loop
 from perdure.django.delivery import Delivery, SentMessage, is_in_transaction, sent
-from perdure.django.messages import Message, find_due_time, make_send, parse_change
+from perdure.django.messages import Message, make_send, parse_change
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import ClientBackend, connect_async, find_backend, is_remote
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client, ClientCall
 from perdure.sdk.client.bulk_sends import list_sends
+from perdure.sdk.client.deferred_sends import Accepted, find_due_time, record_send
 from perdure.sdk.client.started import Handle, Started, Status
 from perdure.sdk.client.sync_client import (
     InlineRunner,
@@ -37,7 +36,6 @@ from perdure.sdk.client.sync_client import (
     SyncStarted,
 )
 from perdure.sdk.errors import OutsideStep, TerminalError
-from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.steps.once.django import check_message
@@ -115,7 +113,7 @@ class DjangoClient(Client):
         if method in ("POST", "PUT") and (message := parse_change(path, body, headers)):
             arguments = () if is_remote(backend) else self._read_value(message)
             await self._submit(Delivery(backend, message, (arguments, {})))
-            return _Accepted
+            return Accepted
         deadline = None if limit_s is None else SystemClock.monotonic() + limit_s
         request = round_trips.Request(
             method, path, body, headers, may_repeat, wait_s, self._is_admin, deadline
@@ -240,56 +238,21 @@ class _BlockingClient(DjangoClient):
         sleep(seconds)
 
 
-class _Accepted:
-    """A placeholder response for a request that will be delivered later."""
-
-    body = b""
-    headers = ((APPLIED_HEADER, b""),)
-
-
-class _Recorder(Client):
-    """A client that builds an HTTP request without sending it, so that it can be sent on commit.
-
-    The request's path, body and headers are saved in ``recorded``.
-    """
-
-    recorded: tuple[str, bytes, dict[str, str]]
-
-    async def fetch(
-        self, method: str, path: str, body: bytes, headers: Mapping[str, str], **_: Any
-    ) -> Any:
-        fields = tracing.add_current(headers) if tracing.API in sys.modules else headers
-        self.recorded = path, body, dict(fields)
-        return _Accepted
-
-
 class _Call(ClientCall):
     _client: DjangoClient
 
     async def send(self, handler: Any, *args: Any, **kwargs: Any) -> Started[Any]:
         client, declared = self._client, target_of(handler)[0]
         backend = client._find_backend()
-        if declared.options.gather and (self._idempotency_key or self._delay):
-            raise ValueError(
-                f"{declared!r} debounces or batches its calls, so they can't have a delay or an "
-                "idempotency key"
-            )
-        is_private = declared.options.private
-        if is_private or (is_private is None and declared.service.service_options.private):
-            raise ValueError(f"{declared!r} is private, so only other handlers can call it")
-        recorder = _Recorder(codec=client.payloads)
-        key = self._idempotency_key
-        if not key and is_remote(backend):
-            key = backend._make_key(declared.service_name)
-        call = ClientCall(recorder, key, self._headers, 0, self._scope)
-        codec, _ = await call._request(handler, args, kwargs, is_send=True)
+        key = backend._make_key(declared.service_name) if is_remote(backend) else None
+        request = await record_send(self, handler, args, kwargs, key)
         due_at = find_due_time(self._delay, client._now())
-        message = make_send(handler, *recorder.recorded, self._scope, due_at)
+        message = make_send(handler, *request, self._scope, due_at)
         arguments = ((), {}) if is_remote(backend) else deepcopy((args, kwargs))
         delivery = Delivery(backend, message, arguments)
         await client._submit(delivery)
         started: Any = _Unidentified(delivery) if delivery.id is None else Started(delivery.id)
-        started.__dict__["origin"] = client, codec
+        started.__dict__["origin"] = client, declared.signature.result
         return cast("Started[Any]", started)
 
     async def send_many(self, handler: Any, inputs: Any) -> list[Started[Any]]:

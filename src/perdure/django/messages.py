@@ -6,7 +6,7 @@ holds an HTTP request for the ingress, with its body already encoded by the payl
 
 import re
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote
 
@@ -20,22 +20,18 @@ from perdure.core.ids import (
     partition_key_of,
 )
 from perdure.core.labels import APPLIED_HEADER
-from perdure.core.limits import DELAY_MS_MAX, KEY_BYTES_MAX
 from perdure.django.json_values import check_size
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.server_options import OPTION_HEADERS
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.deferred_sends import check_request
 from perdure.sdk.client.signals import send_signal
-from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.own_log import warn_unsupported
 
 Kind = Literal["send", "resolve", "reject", "cancel"]
 _CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
 _AWAKEABLE = re.compile(r"/restate/awakeables/([^/]*)/(resolve|reject)")
-_NAME = r"[A-Za-z0-9_.-]{1,36}"
-_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -89,7 +85,7 @@ def make_send(
     handler, key = target_of(target)
     service, idempotency_key = handler.service_name, headers.get("idempotency-key")
     name = "/".join(part for part in (service, key, handler.name) if part is not None)
-    _check_request(name, key, headers, scope)
+    check_request(name, key, headers, scope)
     check_size(body, f"the arguments of {name}")
     if handler.options.unique or handler.options.gather or UNIQUE_HEADER in headers:
         # The call may join an existing invocation, so its ID can't be computed in advance.
@@ -135,7 +131,7 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
         id = format_invocation_id(awakeable[0])
     else:
         return None
-    _check_request(target, None, dict(headers), None)
+    check_request(target, None, dict(headers), None)
     check_size(body, f"the value for {target}")
     return Message(
         kind=kind,
@@ -147,20 +143,6 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
         headers=dict(headers),
         name=name,
     )
-
-
-def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:
-    """Converts a delay to an absolute start time, or returns None if there is no delay.
-
-    This way, time spent in the outbox counts towards the delay.
-    """
-    if not delay:
-        return None
-    due = check_delay(delay)
-    delay_s = max(0, (due - now).total_seconds()) if isinstance(due, datetime) else due
-    if not 0 <= delay_s * 1000 < DELAY_MS_MAX:
-        raise ValueError(f"delay must be between 0 and 100 years, not {delay!r}")
-    return now + timedelta(seconds=delay_s)
 
 
 def lane_of(invocation_id: str) -> str:
@@ -192,23 +174,3 @@ async def post(message: Message, client: Client) -> str | None:
 
 def _format_lane(partition_key: int) -> str:
     return f"{partition_key:016x}"
-
-
-def _check_request(name: str, key: str | None, headers: dict[str, str], scope: str | None) -> None:
-    for what, text in (("key", key), ("idempotency key", headers.get("idempotency-key"))):
-        if text is not None and len(text.encode()) > KEY_BYTES_MAX:
-            raise ValueError(f"the {what} of {name[:100]} exceeds {KEY_BYTES_MAX} bytes")
-    if scope is not None and not re.fullmatch(_NAME, scope):
-        raise ValueError(
-            f"scope {scope!r} is invalid: use 1 to 36 letters, digits, underscores, dots or hyphens"
-        )
-    limit_key = headers.get("x-restate-limit-key")
-    if limit_key and not (scope and re.fullmatch(f"{_NAME}(/{_NAME})?/?", limit_key)):
-        raise ValueError(
-            f"limit_key {limit_key!r} is invalid: it needs a scope, and must be one name, or two "
-            "separated by a slash. Each name must be 1 to 36 letters, digits, underscores, dots "
-            "or hyphens"
-        )
-    for header, value in headers.items():
-        if not _HEADER_NAME.fullmatch(header) or _CONTROL_CHARACTER.search(value):
-            raise ValueError(f"the header {header!r} of {name} has an invalid name or value")

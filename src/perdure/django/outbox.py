@@ -20,9 +20,9 @@ from perdure.django.execution import Enqueued, call_options, seconds_until, serv
 from perdure.django.payloads import find_payloads
 from perdure.sdk.api.context import now
 from perdure.sdk.api.handlers import Workflow, handler
+from perdure.sdk.outbox.statements import TABLE as TABLE
 from perdure.sdk.serialization.custom_types import decode_custom
 
-TABLE = "perdure_outbox"
 PROPERTIES = frozenset(
     {
         *("host", "hostaddr", "port", "dbname", "user", "password", "target_session_attrs"),

@@ -4,23 +4,13 @@ from typing import Any
 
 from django.db import migrations
 
-_CREATE = """
-create table if not exists perdure_outbox (
-  id bigint generated always as identity primary key,
-  handler text not null,
-  key text,
-  input json,
-  headers json,
-  created_at timestamptz not null default clock_timestamp()
-)
-"""
-_INDEX = "create index if not exists perdure_outbox_handler_id_idx on perdure_outbox (handler, id)"
+from perdure.sdk.outbox.statements import TABLE, create_statements
 
 
 def create(_: Any, editor: Any) -> None:
     if editor.connection.vendor == "postgresql":
-        editor.execute(_CREATE)
-        editor.execute(_INDEX)
+        for statement in create_statements(TABLE, "postgresql"):
+            editor.execute(statement)
 
 
 def remove(_: Any, editor: Any) -> None:

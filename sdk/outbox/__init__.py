@@ -1,0 +1,1 @@
+"""The transactional outbox: sends that commit with a SQLAlchemy or psycopg transaction."""
