@@ -33,8 +33,10 @@ def create(context: CliContext, source: str, sink: str, options: dict[str, str])
     """Call the handler SINK for each record in SOURCE.
 
     SOURCE is `kafka://CLUSTER/TOPIC` or `postgres://DATABASE/TABLE`, and SINK is
-    `service://NAME/HANDLER`. The supported options are `perdure.pending.max`, `perdure.on.poison`
-    and, for Kafka, librdkafka properties such as `auto.offset.reset=earliest`.
+    `service://NAME/HANDLER`. To serve a whole outbox table, use the sink `'service://*/*'`.
+
+    The supported options are `perdure.pending.max`, `perdure.on.poison` and, for Kafka, librdkafka
+    properties such as `auto.offset.reset=earliest`.
     """
     body: Document = {"source": source, "sink": sink, "options": dict(options)}
     document = context.client.request("POST", "/subscriptions", body).document
@@ -181,7 +183,7 @@ def parked(
         "records",
         {
             "NUMBER": "number",
-            "RECORD": lambda row: str(row.get("id")).rpartition("/")[2],
+            "RECORD": _record_of,
             "KEY": "key",
             "REASON": "reason",
             "PARKED": "parked_at",
@@ -191,11 +193,29 @@ def parked(
 
 @subscriptions.command()
 @click.argument("subscription", type=identifier)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Don't wait for delivered outbox rows to be deleted. They may be delivered again.",
+)
 @admin_options
-@confirmed("Remove the subscription {subscription} and its read positions?")
-def remove(context: CliContext, subscription: str) -> None:
-    """Remove a subscription and its read positions. Invocations that have started continue."""
-    context.remove(subscription, path_to("/subscriptions", subscription))
+@confirmed("Remove the subscription {subscription}, its read positions and its parked records?")
+def remove(context: CliContext, subscription: str, force: bool) -> None:
+    """Remove a subscription and its read positions. Invocations that have started continue.
+
+    Its parked records are deleted too. An outbox subscription is listed until it has deleted the
+    rows that it delivered.
+    """
+    query = {"force": "true"} if force else None
+    context.client.request("DELETE", path_to("/subscriptions", subscription), query=query)
+    message = f"Removed {subscription}."
+    remaining = rows_of(context.client.get("/subscriptions"), "subscriptions")
+    if any(row.get("id") == subscription for row in remaining):
+        message = (
+            f"Stopped {subscription}. It will be removed once it has deleted the rows that it "
+            "delivered. If the database no longer exists, use --force."
+        )
+    context.emit({"removed": subscription}, lambda: print_message(message))
 
 
 def _change(
@@ -203,6 +223,12 @@ def _change(
 ) -> None:
     context.client.request("POST", path_to(_AT, subscription, verb), body)
     context.emit({"subscription": subscription}, lambda: print_message(f"{done} {subscription}."))
+
+
+def _record_of(record: Document) -> str:
+    """Returns a Kafka record's offset, or an outbox row's full ID, which may name its handler."""
+    id = str(record.get("id"))
+    return id if "@" in id else id.rpartition("/")[2]
 
 
 def _next_of(part: Document) -> str:

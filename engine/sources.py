@@ -10,6 +10,8 @@ source partition keeps a count of its unfinished samples. The leader uses this c
 total number of unfinished invocations.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 
 from perdure.engine.apply_context import ApplyContext
@@ -19,13 +21,14 @@ from perdure.engine.commands.actions import (
     SourcePartitionChanged,
     SubscriptionsChanged,
 )
-from perdure.engine.commands.commands import Ingest, ReleaseParked, SourceCommand
+from perdure.engine.commands.commands import Ingest, Invoke, ReleaseParked, SourceCommand
 from perdure.engine.tables.invocations import CallerSink, SinkType
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.ruleset import Subscription
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Subscription
 from perdure.engine.tables.sources import (
     ParkedRecord,
     SourcePartition,
+    handler_part,
     parked_suffix,
     source_partition_address,
     source_partition_key,
@@ -64,6 +67,11 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
         context.send(call.id, call)
     for number, record in enumerate(command.parked, row.parked_last + 1):
         store.parked.put(key, parked_suffix(number), record, _size(record))
+    open_count = row.open_count
+    if subscription.sink == ALL_HANDLERS:
+        _count_by_handler(store, command)
+    else:
+        open_count += _count_samples(command.calls, row.era)
     store.sources.put(
         key,
         msgspec.structs.replace(
@@ -76,20 +84,36 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
             seek_version=command.seek_version or row.seek_version,
             stop_version=command.version if command.stop_reason else 0,
             stop_reason=command.stop_reason,
-            open_count=row.open_count + _count_samples(command, row.era),
+            open_count=open_count,
         ),
         len(command.position),
     )
     return Ingested(True)
 
 
-def _count_samples(command: Ingest, era: int) -> int:
+def _count_by_handler(store: PartitionStore, command: Ingest) -> None:
+    """Adds a batch's calls and samples to the counts of their handlers."""
+    by_handler: dict[str, list[Invoke]] = {}
+    for call in command.calls:
+        by_handler.setdefault(f"{call.target.service}/{call.target.handler}", []).append(call)
+    for handler, calls in by_handler.items():
+        key = source_partition_key(command.subscription, handler_part(command.part, handler))
+        row = store.sources.get(key) or SourcePartition(b"", 0)
+        changed = msgspec.structs.replace(
+            row,
+            record_count=row.record_count + len(calls),
+            open_count=row.open_count + _count_samples(calls, row.era),
+        )
+        store.sources.put(key, changed, 0)
+
+
+def _count_samples(calls: Sequence[Invoke], era: int) -> int:
     """Counts the calls in a batch that were sampled for backpressure in the given ``era``.
 
     Samples from an earlier era must not be counted, because ``end_sample`` would never subtract
     them.
     """
-    return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
+    return sum(call.sink is not None and call.sink.completion_id == era for call in calls)
 
 
 def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:

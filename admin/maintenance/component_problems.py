@@ -93,6 +93,14 @@ def _sources(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     return failing
 
 
+def _outbox_rows(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    return {
+        _name(part.source, part.subscription): part.handler_problems
+        for part in running.sources.parts
+        if part.handler_problems
+    }
+
+
 def _parked(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     counts = Counter[str]()
     for part in running.sources.parts:
@@ -267,6 +275,11 @@ PARTS = {
         "{} can't be read",
         "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
         "ID` shows the progress",
+    ),
+    "outbox_rows": Component(
+        _outbox_rows,
+        "rows are waiting in {}",
+        "register the handlers, or correct or delete the rows. Delivery resumes automatically",
     ),
     "parked": Component(
         _parked,

@@ -22,6 +22,12 @@ def _waiting_parts(sources: SourceStatistics) -> Series:
     return waiting.items()
 
 
+def _unregistered(sources: SourceStatistics) -> Series:
+    for part in sources.parts:
+        if part.unregistered_count is not None:
+            yield part.subscription, part.unregistered_count
+
+
 def _kafka_parts(sources: SourceStatistics) -> list[SourcePartitionStatistics]:
     return [part for part in sources.parts if part.source.startswith(_KAFKA)]
 
@@ -60,6 +66,13 @@ SOURCES: tuple[Row[SourceStatistics], ...] = (
         lambda s: (((p.subscription, p.part), p.held_count) for p in s.parts),
         "subscription",
         "part",
+    ),
+    gauge(
+        "perdure_source_unregistered_records",
+        "Rows that a subscription to a whole outbox table can't deliver until their handlers are "
+        "registered. At most 100,000 are counted for each handler.",
+        _unregistered,
+        "subscription",
     ),
     gauge(
         "perdure_source_waiting_parts",

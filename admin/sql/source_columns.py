@@ -10,6 +10,7 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.engine.tables.sources import (
     ParkedRecord,
     SourcePartition,
+    is_handler_key,
     partition_key_of_source,
     split_source_partition_key,
 )
@@ -40,6 +41,7 @@ def source_partition_rows(
         yield [
             SourcePartitionRow(*split_source_partition_key(raw.key), _SOURCE_PARTITION(raw.value))
             for raw in batch
+            if not is_handler_key(raw.key)
         ]
 
 

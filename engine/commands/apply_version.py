@@ -185,6 +185,8 @@ SAGA_FLAGS = 9
 """An invocation is flagged and indexed if one of its sagas is incomplete."""
 SERVICE_PAUSES = 9
 """The cluster rules can pause a service or a handler, whose invocations then leave their pools."""
+WHOLE_OUTBOXES = 9
+"""A subscription can serve a whole outbox table, and a removed one hands over its rows."""
 
 
 def version_of_release(release: str) -> int:

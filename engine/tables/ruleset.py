@@ -20,6 +20,9 @@ VERSION_KEY = "version"
 RANK_DEFAULT = 50
 """A shared pool's default position in the order in which invocations acquire their slots."""
 
+ALL_HANDLERS = "service://*/*"
+"""The sink of a subscription to a whole outbox table, whose rows name their handlers."""
+
 
 class RulesVersion(msgspec.Struct, frozen=True, tag="version"):
     """The version of the rules that the partition has adopted."""
@@ -150,6 +153,11 @@ class Subscription(
     # The position that an operator requested, and the version in which it was requested.
     seek: str = ""
     seek_version: int = 0
+    # The ids of the subscriptions that covered some of the same outbox rows when this one was
+    # created. They own those rows for as long as they exist.
+    predecessors: tuple[str, ...] = ()
+    # True if the subscription remains only to delete its delivered rows. Implies ``is_paused``.
+    is_removed: bool = False
 
 
 class ServicePause(msgspec.Struct, frozen=True, tag="pause"):

@@ -8,6 +8,9 @@
 A *part*, or *source partition*, is an ordered sequence of records, such as a Kafka partition. Each
 part is assigned to a perdure partition (see ``partition_key_of_source``). Only the leader of that
 perdure partition reads the part.
+
+A subscription to a whole outbox table limits each handler's backlog separately. It counts their
+calls in extra rows of ``sources``, which have no position (see ``handler_part``).
 """
 
 import msgspec
@@ -74,6 +77,21 @@ def split_source_partition_key(key: bytes) -> tuple[str, str]:
     return subscription, source_partition
 
 
+def handler_part(source_partition: str, handler: str) -> str:
+    """Returns the name under which a source partition counts its calls to ``Service/handler``."""
+    return f"{source_partition}/{hash_parts(handler):x}"  # hashed, because keys must be short
+
+
+def parent_part(name: str) -> str:
+    """Returns the source partition of a ``handler_part``. Other names are returned unchanged."""
+    return name.partition("/")[0]
+
+
+def is_handler_key(key: bytes) -> bool:
+    """Returns whether a key of the ``sources`` table belongs to a ``handler_part``."""
+    return b"/" in key
+
+
 def parked_suffix(number: int) -> bytes:
     """Returns a parked record's key suffix, which sorts by number."""
     return number.to_bytes(8)
@@ -81,7 +99,7 @@ def parked_suffix(number: int) -> bytes:
 
 def partition_key_of_source(subscription: str, source_partition: str) -> int:
     """Returns the hash that assigns a source partition to one of the cluster's partitions."""
-    return hash_parts(subscription, source_partition)
+    return hash_parts(subscription, parent_part(source_partition))
 
 
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:

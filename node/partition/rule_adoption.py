@@ -25,6 +25,10 @@ class RuleSource(Protocol):
     @property
     def ruleset(self) -> Ruleset: ...
 
+    async def change(self, edit: Callable[[Ruleset], Ruleset]) -> Ruleset:
+        """Updates the cluster rules with ``edit``, and returns the result."""
+        ...
+
     def report_newer(self, version: int, rows: dict[str, RuleRow]) -> None:
         """Reports that a partition has a newer version of the rules than this node."""
         ...

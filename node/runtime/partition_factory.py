@@ -68,6 +68,7 @@ class PartitionFactory:
             ports.entropy,
             ports.catalogue,
             ports.open_source or open_source,
+            ports.rule_source.change if ports.rule_source is not None else None,
         )
 
     def open_store(self, partition: PartitionId) -> PartitionStore:

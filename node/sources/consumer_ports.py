@@ -3,7 +3,7 @@
 Every leader creates these, but only a node with subscriptions imports the consumer itself.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
@@ -14,6 +14,7 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Ingest
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Catalogue
+from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources.statistics import SourceCounters
 
 Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
@@ -21,6 +22,8 @@ Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], 
 
 Exactly one callback runs later: the first if the command is applied, or the second if it is lost.
 """
+ChangeRules = Callable[[Callable[[Ruleset], Ruleset]], Awaitable[Ruleset]]
+"""Applies an edit to the cluster rules. May raise ``PerdureError``."""
 
 
 class ReadingPorts(msgspec.Struct, frozen=True):
@@ -34,3 +37,5 @@ class ReadingPorts(msgspec.Struct, frozen=True):
     counters: SourceCounters
     # Returns True if continuous backup is on, and has yet to save this LSN of the partition.
     is_awaiting_backup: Callable[[int], bool]
+    # None if the rules never change.
+    change_rules: ChangeRules | None = None

@@ -13,7 +13,7 @@ from perdure.core.errors import BadRequest, Conflict, NotFound, Unprocessable
 from perdure.core.limits import CONNECTIONS_MAX, SUBSCRIPTIONS_MAX
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.ruleset.register import Ruleset
-from perdure.node.sources.outbox_rows import find_other_reader
+from perdure.node.sources.outbox_rows import covers, find_overlaps, find_predecessors
 from perdure.node.sources.settings import split_source
 
 _COMMANDS = {"cluster": "perdure kafka-clusters create", "database": "perdure databases put"}
@@ -93,15 +93,42 @@ def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> R
             f"there is no {kind_of(address)} {name_of(address)!r}: add it with "
             f"`{_COMMANDS[kind_of(address)]}`"
         )
-    if id in ruleset.subscriptions:
-        raise Conflict(f"subscription {id} already exists")
-    _check_rows(ruleset, id, subscription)
+    if (known := ruleset.subscriptions.get(id)) is not None:
+        state = "is still being removed" if known.is_removed else "already exists"
+        raise Conflict(f"subscription {id} {state}")
+    overlaps = find_overlaps(ruleset, id, subscription)
+    for other, row in overlaps.items():
+        if covers(row.sink, subscription.sink) and not row.is_removed:
+            raise _already_read(other, row)
     if len(ruleset.subscriptions) >= SUBSCRIPTIONS_MAX:
         raise Unprocessable(
             f"the limit of {SUBSCRIPTIONS_MAX} subscriptions has been reached: remove one"
         )
     version = ruleset.version + 1
-    return _with(ruleset, id, replace(subscription, created=version, version=version))
+    added = replace(subscription, created=version, version=version, predecessors=tuple(overlaps))
+    return _with(ruleset, id, added)
+
+
+def start_removal(ruleset: Ruleset, id: str) -> Ruleset:
+    """Stops an outbox subscription. Its reader then deletes the delivered rows, and removes it.
+
+    A subscription whose database has been removed has no reader, so it is removed immediately.
+
+    Raises:
+        NotFound: There is no such subscription.
+    """
+    known = find_subscription(ruleset, id)
+    if address_of(known.source) not in ruleset.connections:
+        return remove_subscription(ruleset, id)
+    return _changed(ruleset, id, replace(known, is_paused=True, is_removed=True))
+
+
+def finish_removal(ruleset: Ruleset, id: str, created: int) -> Ruleset:
+    """Removes the subscription that was created in the given version, if it still exists."""
+    known = ruleset.subscriptions.get(id)
+    if known is None or known.created != created:
+        return ruleset
+    return remove_subscription(ruleset, id)
 
 
 def remove_subscription(ruleset: Ruleset, id: str) -> Ruleset:
@@ -130,8 +157,12 @@ def resume_subscription(ruleset: Ruleset, id: str) -> Ruleset:
 
     Raises:
         NotFound: There is no such subscription.
+        BadRequest: The subscription is being removed.
     """
-    return _changed(ruleset, id, replace(find_subscription(ruleset, id), is_paused=False))
+    known = find_subscription(ruleset, id)
+    if known.is_removed:
+        raise BadRequest(f"subscription {id} is being removed: create a new one instead")
+    return _changed(ruleset, id, replace(known, is_paused=False))
 
 
 def seek(ruleset: Ruleset, id: str, to: str) -> Ruleset:
@@ -176,21 +207,16 @@ def name_of(address: str) -> str:
 def _with_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ruleset:
     changed = replace(ruleset, connections={**ruleset.connections, address: connection})
     for id, subscription in subscriptions_to(changed, address).items():
-        if find_other_reader(ruleset, id, subscription) is None:  # tolerate existing overlaps
-            _check_rows(changed, id, subscription)
+        tolerated = find_overlaps(ruleset, id, subscription)
+        tolerated |= find_predecessors(ruleset.subscriptions, subscription)
+        for other, row in find_overlaps(changed, id, subscription).items():
+            if other not in tolerated and id not in find_predecessors(ruleset.subscriptions, row):
+                raise _already_read(other, row)
     return changed
 
 
-def _check_rows(ruleset: Ruleset, id: str, subscription: Subscription) -> None:
-    """Checks that a subscription won't cause duplicate calls.
-
-    Raises:
-        Conflict: Another subscription sends the same outbox rows to the same handler.
-    """
-    other = find_other_reader(ruleset, id, subscription)
-    if other is not None:
-        source = ruleset.subscriptions[other].source
-        raise Conflict(f"{other} already reads the rows of {source} for {subscription.sink}")
+def _already_read(id: str, subscription: Subscription) -> Conflict:
+    return Conflict(f"{id} already reads the rows of {subscription.source} for {subscription.sink}")
 
 
 def _changed(ruleset: Ruleset, id: str, subscription: Subscription) -> Ruleset:

@@ -1,8 +1,12 @@
-"""Detects subscriptions that would consume the same rows of a PostgreSQL outbox."""
+"""Decides which subscription reads each row of a PostgreSQL outbox.
+
+A row belongs to the oldest subscription that covers its handler, even if that subscription is
+paused or being removed.
+"""
 
 from collections.abc import Mapping
 
-from perdure.engine.tables.ruleset import Subscription
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Subscription
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources.settings import split_source
 
@@ -12,25 +16,38 @@ _Rows = tuple[frozenset[tuple[str, str]], tuple[str, ...]]
 """Locates an outbox table: its server's (host, port) pairs, and its (database, schema, table)."""
 
 
-def find_other_reader(ruleset: Ruleset, id: str, subscription: Subscription) -> str | None:
-    """Returns the ID of another subscription that reads the same rows, or None.
+def covers(sink: str, other: str) -> bool:
+    """Returns whether ``sink`` includes every handler of the sink ``other``."""
+    return sink in (ALL_HANDLERS, other)
+
+
+def find_predecessors(
+    subscriptions: Mapping[str, Subscription], subscription: Subscription
+) -> dict[str, Subscription]:
+    """Returns the older subscriptions that still own some of a subscription's rows, by ID."""
+    return {
+        id: row
+        for id in subscription.predecessors
+        if (row := subscriptions.get(id)) is not None and row.created < subscription.created
+    }
+
+
+def find_overlaps(ruleset: Ruleset, id: str, subscription: Subscription) -> dict[str, Subscription]:
+    """Returns the other subscriptions that cover some of the same rows, by ID.
 
     Database connections are compared by their properties rather than their names. Host names aren't
     resolved, so DNS aliases for the same server go undetected.
     """
-    own_rows = _rows_of(ruleset, subscription)
+    own_rows, sink = _rows_of(ruleset, subscription), subscription.sink
     if own_rows is None:
-        return None
+        return {}
+    overlaps: dict[str, Subscription] = {}
     for other, row in ruleset.subscriptions.items():
-        if other != id and row.sink == subscription.sink:
-            other_rows = _rows_of(ruleset, row)
-            if (
-                other_rows is not None
-                and other_rows[1] == own_rows[1]
-                and other_rows[0] & own_rows[0]
-            ):
-                return other
-    return None
+        if other != id and (covers(row.sink, sink) or covers(sink, row.sink)):
+            rows = _rows_of(ruleset, row)
+            if rows is not None and rows[1] == own_rows[1] and rows[0] & own_rows[0]:
+                overlaps[other] = row
+    return overlaps
 
 
 def _rows_of(ruleset: Ruleset, subscription: Subscription) -> _Rows | None:

@@ -165,9 +165,17 @@ class PartitionConsumer:
         if not position or row.seek_version < self._subscription.seek_version:
             position = await self._begin(row)
         self._position, self._record_count = position, row.record_count
+        await self._wait_for_turn()
         reader = self._reader = await self._client.open(self._source_partition, position)
         if not self._client.keeps_records:  # the previous reader may have left some behind
             self._acknowledgements.add(position, self._ports.store.applied_lsn, 0)
+        await self._consume(reader)
+
+    async def _wait_for_turn(self) -> None:
+        """Waits until no other subscription owns the records. Kafka's can have many readers."""
+
+    async def _consume(self, reader: PartitionReader) -> None:
+        """Proposes one batch after another, until an exception ends the pass."""
         while True:
             callee, count_max = await self._wait_for_capacity()
             self._waits_for, self._is_failing = "", False

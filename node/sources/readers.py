@@ -28,13 +28,17 @@ from perdure.engine.commands.actions import (
     SubscriptionsChanged,
 )
 from perdure.engine.commands.commands import Ingest
-from perdure.engine.tables.ruleset import Connection, Subscription
-from perdure.engine.tables.sources import partition_key_of_source, split_source_partition_key
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Connection, Subscription
+from perdure.engine.tables.sources import (
+    parent_part,
+    partition_key_of_source,
+    split_source_partition_key,
+)
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.leader_tasks import LeaderTask
 from perdure.node.partition.processor import Processor
 from perdure.node.registry.catalogue import Catalogue
-from perdure.node.sources.consumer_ports import ReadingPorts
+from perdure.node.sources.consumer_ports import ChangeRules, ReadingPorts
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
 from perdure.node.sources.settings import split_source
 from perdure.node.sources.statistics import (
@@ -73,10 +77,12 @@ class SourceReaders:
         entropy: Entropy,
         catalogue: Callable[[], Catalogue],
         open_source: OpenSource,
+        change_rules: ChangeRules | None = None,
     ) -> None:
         self.partition_count = partition_count
         self.counters = SourceCounters()
         self.open_source = open_source
+        self._change_rules = change_rules
         self._clock = clock
         self._entropy = entropy
         self._catalogue = catalogue
@@ -95,6 +101,7 @@ class SourceReaders:
             self._entropy,
             self.counters,
             partial(_is_awaiting_backup, processor),
+            self._change_rules,
         )
         return SourceLeaderTask(self, ports)
 
@@ -125,7 +132,7 @@ class SourceReaders:
         """
         subscription, source_partition = split_source_partition_key(key)
         if (reader := self._readers.get(subscription)) is not None:
-            reader.notify_capacity(source_partition)
+            reader.notify_capacity(parent_part(source_partition))
 
     def on_catalogue_change(self) -> None:
         """Wakes all consumers after the registered services change.
@@ -165,13 +172,14 @@ class SourceReaders:
                 self._readers[id] = SubscriptionReader(self, id, spec)
         for reader in self._readers.values():
             reader.assign(self._terms)
+            reader.notify_capacity(None)  # a predecessor may be gone
 
     def _find_wanted(self) -> dict[str, SubscriptionTarget]:
         """Returns the active subscriptions by ID.
 
-        A subscription is active if it isn't paused and its connection is configured. Each partition
-        has its own copy of the cluster rules. The subscriptions come from the newest copy among the
-        partitions that this node leads.
+        A subscription is active if its connection is configured, and it is either running or being
+        removed. Each partition has its own copy of the cluster rules. The subscriptions come from
+        the newest copy among the partitions that this node leads.
         """
         rules_of_partitions = [term.ports.store.ruleset for term in self._terms.values()]
         if not rules_of_partitions:
@@ -181,7 +189,7 @@ class SourceReaders:
         for id, subscription in ruleset.subscriptions.items():
             scheme, name, _ = split_source(subscription.source)
             connection = ruleset.connections.get(f"{scheme}/{name}")
-            if connection is not None and not subscription.is_paused:
+            if connection is not None and (subscription.is_removed or not subscription.is_paused):
                 desired[id] = SubscriptionTarget(subscription, connection)
         return desired
 
@@ -243,8 +251,6 @@ class SubscriptionReader:
 
         ``terms`` maps each partition that this node leads to its leader task.
         """
-        from perdure.node.sources.partition_consumer import PartitionConsumer
-
         self._terms = terms
         led = self._find_led()
         if led:
@@ -258,7 +264,7 @@ class SubscriptionReader:
                 continue
             # This partition's copy of the rules may lag behind, and would ignore the batches.
             if term.ports.store.ruleset.subscriptions.get(self._id) == self.wanted.subscription:
-                reading = PartitionConsumer(
+                reading = _make_consumer(
                     self._id, self.wanted.subscription, source_partition, client, term.ports
                 )
                 task = asyncio.create_task(
@@ -362,6 +368,21 @@ class SubscriptionReader:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SOURCE_IDLE_MS / 1000):
                     await self._has_duty.wait()
+
+
+def _make_consumer(
+    id: str, subscription: Subscription, part: str, client: SourceClient, ports: ReadingPorts
+) -> "PartitionConsumer":
+    from perdure.node.sources.outbox_consumer import OutboxConsumer
+    from perdure.node.sources.partition_consumer import PartitionConsumer
+    from perdure.node.sources.postgres import PostgresClient
+    from perdure.node.sources.table_consumer import TableConsumer
+
+    if not isinstance(client, PostgresClient):
+        return PartitionConsumer(id, subscription, part, client, ports)
+    if subscription.sink == ALL_HANDLERS:
+        return TableConsumer(id, subscription, client, ports)
+    return OutboxConsumer(id, subscription, client, ports)
 
 
 def _is_awaiting_backup(processor: Processor, lsn: int) -> bool:

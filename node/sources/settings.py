@@ -7,6 +7,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest, SubscriptionInvalid
 from perdure.core.limits import SOURCE_OPTION_CHARACTERS_MAX, SOURCE_OPTIONS_MAX, SOURCE_PENDING_MAX
+from perdure.engine.tables.ruleset import ALL_HANDLERS
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.webhooks.secrets import check_reference, read_secret
 
@@ -87,6 +88,10 @@ def check_sink(sink: str, catalogue: Catalogue) -> None:
         SubscriptionInvalid: The handler is unregistered, built in or private.
     """
     service, handler = split_sink(sink)
+    if "*" in sink:
+        raise SubscriptionInvalid(
+            f"sink {sink!r}: the only pattern is {ALL_HANDLERS}, and it needs a postgres:// source"
+        )
     route = catalogue.latest(service, handler)
     if route is None or route.is_builtin:
         raise SubscriptionInvalid(

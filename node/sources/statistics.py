@@ -22,6 +22,10 @@ class SourcePartitionStatistics(msgspec.Struct, frozen=True):
     parked_count: int = 0
     # The number of delivered records that stay in the source until they are backed up.
     held_count: int = 0
+    # For a whole outbox table: the number of rows whose handlers aren't registered, and why some
+    # handlers' rows need an operator.
+    unregistered_count: int | None = None
+    handler_problems: str = ""
 
 
 class SourceStatistics(msgspec.Struct, frozen=True):

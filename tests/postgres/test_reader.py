@@ -15,10 +15,10 @@ from perdure.node.sources.postgres import (
     SOURCE_PARTITION,
     Outbox,
     PostgresClient,
-    RowId,
     decode_position,
     encode_position,
 )
+from perdure.node.sources.postgres_table import RowId
 
 pytestmark = pytest.mark.slow
 
@@ -310,7 +310,7 @@ def test_no_statement_is_prepared(database: Database, connection: Any) -> None:
         for number in range(20):
             insert(connection, str(number))
             await outbox.read(1)
-        assert await outbox._query("select name from pg_prepared_statements", ()) == []
+        assert await outbox.table._query("select name from pg_prepared_statements", ()) == []
         outbox.close()
 
     run(database, work)

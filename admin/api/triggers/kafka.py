@@ -1,5 +1,7 @@
 """Restate-compatible endpoints for Kafka clusters and subscriptions."""
 
+import asyncio
+
 import msgspec
 
 from perdure.admin.api.http import parameters
@@ -8,14 +10,15 @@ from perdure.admin.api.http.json_types import Time, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.core.entropy import ulid
-from perdure.core.errors import BadRequest
+from perdure.core.errors import BadRequest, NotImplementedHere
 from perdure.core.ids import IdError, format_subscription_id, parse_subscription_id
 from perdure.core.structured_logging import logger
-from perdure.engine.commands.apply_version import SOURCES
-from perdure.engine.tables.ruleset import Connection, Subscription
+from perdure.engine.commands.apply_version import SOURCES, WHOLE_OUTBOXES
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Connection, Subscription
 from perdure.node.access.authenticator import check_permission
 from perdure.node.access.permissions import Permission
 from perdure.node.ruleset.named_entries import check_name
+from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.connectors import KAFKA, check_scheme
 from perdure.node.sources.kafka_properties import check_properties
@@ -35,6 +38,14 @@ from perdure.node.sources.settings import (
 log = logger("admin")
 
 _BROKERS = ("bootstrap.servers", "metadata.broker.list")
+# How long a request waits for an outbox subscription's removal, and how often it checks.
+REMOVAL_WAIT_MS = 5_000
+_REMOVAL_POLL_MS = 20
+FORCE_REMOVAL = parameters.flag(
+    "force",
+    "Remove an outbox subscription without deleting the rows that it has delivered. Another "
+    "subscription would deliver them again.",
+)
 FORCE = parameters.flag(
     "force", "Remove the cluster even if it has subscriptions. They wait until it is added again."
 )
@@ -276,11 +287,18 @@ async def get_subscription(context: Context, request: Request) -> KafkaSubscript
     errors=(400, 409, 415, 422, 501, 503),
 )
 async def create_subscription(context: Context, request: Request) -> Response:
-    """Create a subscription that calls a handler for each record in a topic."""
+    """Create a subscription that calls a handler for each record in a topic or outbox.
+
+    The sink `service://*/*` serves a whole outbox table, except for the handlers that already have
+    their own subscriptions.
+    """
     body = request.json(NewSubscription)
     source, sink, options = clean_url(body.source), clean_url(body.sink), body.options or {}
     check_scheme(source)
-    check_sink(sink, context.registry.catalogue)
+    if sink == ALL_HANDLERS and not _is_kafka(edits.address_of(source)):
+        context.gateway.check_version(WHOLE_OUTBOXES, "subscriptions to a whole table")
+    else:
+        check_sink(sink, context.registry.catalogue)
     check_options(options)
     if redirects(options):
         check_permission(request.caller, Permission.OWN)
@@ -323,13 +341,39 @@ async def create_subscription(context: Context, request: Request) -> Response:
     "/subscriptions/{subscription}",
     permission=Permission.RUN,
     status=202,
+    query=(FORCE_REMOVAL,),
     errors=(400, 404, 503),
 )
 async def delete_subscription(context: Context, request: Request) -> None:
-    """Remove a subscription and its progress. Invocations that have started continue."""
-    id = subscription_id(request)
-    await context.rule_store.change(lambda ruleset: edits.remove_subscription(ruleset, id))
+    """Remove a subscription and its progress. Invocations that have started continue.
+
+    An outbox subscription first deletes the rows that it has delivered. If that takes more than
+    five seconds, the request returns, and the subscription is listed until it has finished.
+    """
+    id, store = subscription_id(request), context.rule_store
+    hands_over = not request.get(FORCE_REMOVAL) and _supports_handover(context)
+
+    def remove(ruleset: Ruleset) -> Ruleset:
+        source = edits.find_subscription(ruleset, id).source
+        if hands_over and not _is_kafka(edits.address_of(source)):
+            return edits.start_removal(ruleset, id)
+        return edits.remove_subscription(ruleset, id)
+
+    await store.change(remove)
     log.info("admin.subscription.changed", subscription=id, verb="removed")
+    for _ in range(REMOVAL_WAIT_MS // _REMOVAL_POLL_MS):
+        if id not in store.ruleset.subscriptions:
+            break
+        await asyncio.sleep(_REMOVAL_POLL_MS / 1000)
+
+
+def _supports_handover(context: Context) -> bool:
+    """Returns whether every node can finish the removal of an outbox subscription."""
+    try:
+        context.gateway.check_version(WHOLE_OUTBOXES, "handovers")
+    except NotImplementedHere:
+        return False
+    return True
 
 
 def subscription_id(request: Request) -> str:

@@ -18,7 +18,7 @@ from perdure.admin.api.triggers.subscriptions import (
     rule_problem,
     source_partition_json,
 )
-from perdure.engine.tables.sources import split_source_partition_key
+from perdure.engine.tables.sources import is_handler_key, split_source_partition_key
 from perdure.node.access.permissions import Permission
 from perdure.node.sources.settings import split_sink
 
@@ -131,7 +131,7 @@ async def _read(
     while parts := table.scan(lower, _ROWS_PER_ITERATION):
         for key, part in parts:
             id, name = split_source_partition_key(key)
-            if id in known and id in rows:
+            if id in known and id in rows and not is_handler_key(key):
                 shown = source_partition_json(name, part, rows[id], statuses.get((id, name)))
                 progress.append(_progress(known[id], shown))
         lower = table.after(parts[-1][0])

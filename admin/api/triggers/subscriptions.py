@@ -25,10 +25,11 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.commands import Invoke, ReleaseParked
 from perdure.engine.sources import is_stopped
-from perdure.engine.tables.ruleset import Subscription
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Subscription
 from perdure.engine.tables.sources import (
     ParkedRecord,
     SourcePartition,
+    is_handler_key,
     parked_suffix,
     partition_key_of_source,
     source_partition_key,
@@ -42,6 +43,7 @@ from perdure.node.sources.calls import RecordCalls, find_callee, unpark
 from perdure.node.sources.connectors import POSTGRES
 from perdure.node.sources.settings import BEGINNING, END, redacted, split_sink
 from perdure.node.sources.statistics import SourcePartitionStatistics
+from perdure.node.sources.table_records import find_record_callee
 
 log = logger("admin")
 
@@ -104,7 +106,7 @@ class Parked(msgspec.Struct, kw_only=True):
     """A source record that was set aside because it couldn't be turned into an invocation.
 
     `key` and `value` are truncated to 1,000 bytes. `value` is omitted if the record was too large
-    to store.
+    to store. If the subscription serves a whole table, `id` starts with the row's handler.
     """
 
     number: Count
@@ -194,11 +196,13 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
 def rule_problem(context: Context, row: Subscription) -> str:
     """Explains why a subscription's configuration prevents reading, or returns an empty string.
 
-    Either the subscription is paused, or its Kafka cluster or database isn't registered.
+    The subscription is paused or being removed, or its Kafka cluster or database isn't registered.
     """
     address = edits.address_of(row.source)
     if address not in context.rule_store.ruleset.connections:
         return f"there is no {edits.kind_of(address)} {edits.name_of(address)!r}"
+    if row.is_removed:
+        return "it will be removed once the rows that it has delivered are deleted"
     return "it was paused" if row.is_paused else ""
 
 
@@ -216,6 +220,8 @@ def _source_partitions(
     for key, source_partition in table.scan(prefix, _SCAN_COUNT):
         if not key.startswith(prefix):
             break
+        if is_handler_key(key):
+            continue
         name = split_source_partition_key(key)[1]
         source_partitions.append(
             source_partition_json(name, source_partition, row, statuses.get(name))
@@ -351,7 +357,7 @@ async def retry_parked(context: Context, request: Request) -> Released:
     source_partition, rejected = request.parameters["part"], list[RejectedRecord]()
     service, handler = split_sink(subscription.sink)
     callee = find_callee(context.registry.catalogue, service, handler)
-    if callee is None:
+    if callee is None and subscription.sink != ALL_HANDLERS:
         raise NotFound(f"there is no handler {service}/{handler}: register its deployment")
     calls = RecordCalls(id, subscription, source_partition, context.clock, context.entropy)
     records: list[tuple[int, Invoke | None]] = []
@@ -359,7 +365,8 @@ async def retry_parked(context: Context, request: Request) -> Released:
         try:
             if record.is_cut:
                 raise ValueError("the record was too large to store: seek to read it again")
-            records.append((number, calls.make(callee, unpark(record), None)))
+            target = callee or find_record_callee(context.registry.catalogue, record.id)
+            records.append((number, calls.make(target, unpark(record), None)))
         except ValueError as error:
             rejected.append(RejectedRecord(number, str(error)))
     return await _release(context, request, records, rejected)

@@ -14,5 +14,8 @@ class FixedRules:
 
     ruleset = Ruleset(version=1, rules={pattern: Rule(limit) for pattern, limit in LIMITS.items()})
 
+    async def change(self, edit: object) -> Ruleset:
+        raise AssertionError("the rules never change")
+
     def report_newer(self, version: int, rows: Mapping[str, RuleRow]) -> None:
         raise AssertionError("the rules never change")

@@ -10,6 +10,7 @@ import { html } from "../parts/html.js";
 import { may } from "../parts/session.js";
 
 const OUTBOX = "perdure_outbox";
+const ALL_HANDLERS = "service://*/*";
 
 /** A Kafka cluster or a database. @typedef {{ scheme: "kafka" | "postgres", name: string, where: string, target: string }} System */
 
@@ -75,15 +76,15 @@ function Subscription({ of, canChange, onDone }) {
   const isTable = of.source.startsWith("postgres:"); // An outbox table has a single partition.
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
   return html`<tr>
-    <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
+    <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink === ALL_HANDLERS ? "All handlers" : of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
     <td class="wide">${counted(of.records, "record")}<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
     <td class="wide message-cell">${reasons.map((/** @type {string} */ each) => html`<p>${each}</p>`)}</td>
     <td class="end">${canChange && html`<span class="inline">
       ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
-      ${of.is_paused || of.waiting.length > 0
+      ${of.is_paused || (of.waiting.length > 0 && of.sink !== ALL_HANDLERS)
         ? html`<${Act} title="Resume" look="in-row" target=${`${target}/resume`} onDone=${onDone} />`
         : html`<${Act} title="Pause" look="in-row" target=${`${target}/pause`} onDone=${onDone} />`}
-      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position will be lost." />
+      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position and parked records will be lost." />
     </span>`}</td>
   </tr>`;
 }
@@ -134,7 +135,7 @@ function SubscriptionForm({ systems, onClose, onDone }) {
   return html`<${FormDialog} title="New subscription" button="Save" onSubmit=${save} onClose=${onClose}>
     <${Field} title="Source" value=${system} set=${setSystem} options=${names} />
     <${Field} title=${isTable ? "Table" : "Topic"} value=${topic} set=${setTopic} required=${!isTable} autofocus placeholder=${isTable ? OUTBOX : ""} />
-    <${Field} title="Target" value=${handler} set=${setHandler} required placeholder="Service/handler" />
+    <${Field} title="Target" value=${handler} set=${setHandler} required placeholder=${isTable ? "Service/handler, or */* for all" : "Service/handler"} />
     <${Field} title="Options" value=${options} set=${setOptions} rows=${3} placeholder=${isTable ? "perdure.on.poison=pause" : "auto.offset.reset=earliest"} />
   <//>`;
 }

@@ -1,0 +1,189 @@
+"""The connections to a PostgreSQL database, which all of a node's subscriptions share.
+
+One connection listens for notifications, and up to three more are opened on demand for queries.
+Queries don't rely on session state, because a connection pooler may run each one in a different
+session. This is the only module of the server that uses psycopg.
+"""
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from perdure.core.task_set import TaskSet
+from perdure.node.sources.interface import SourceUnavailable
+
+if TYPE_CHECKING:  # an optional dependency, imported lazily
+    from psycopg import AsyncConnection, Error
+
+POSTGRES_REQUEST_MS = 10_000
+# Concurrent queries. One table can't use every connection, because it may be locked.
+POSTGRES_QUERIES_MAX = 3
+POSTGRES_QUERIES_PER_TABLE_MAX = 2
+CHANNEL = "perdure_outbox"
+"""The LISTEN/NOTIFY channel that announces new rows."""
+
+# Connections are bound to an event loop, and each node has its own.
+_Key = tuple[asyncio.AbstractEventLoop, tuple[tuple[str, str], ...]]
+_pools: dict[_Key, "ConnectionPool"] = {}
+
+
+class UnreadableValue(SourceUnavailable):
+    """The database can't convert one of a row's values for the client."""
+
+
+class MissingTable(SourceUnavailable):
+    """The table doesn't exist."""
+
+
+class ConnectionPool:
+    """Connections with the same properties, which stay open until their last user leaves."""
+
+    def __init__(self, key: _Key) -> None:
+        self._key = key
+        self._users: list[asyncio.Event] = []
+        self._idle: list[AsyncConnection[Any]] = []
+        self._slots = asyncio.Semaphore(POSTGRES_QUERIES_MAX)
+        self._table_slots = defaultdict[str, asyncio.Semaphore](
+            lambda: asyncio.Semaphore(POSTGRES_QUERIES_PER_TABLE_MAX)
+        )
+        self._listener = TaskSet()  # at most one task
+        # Set once the listener has connected, or has failed for the reason in ``_problem``.
+        self._has_tried = asyncio.Event()
+        self._problem = ""
+
+    @staticmethod
+    def join(properties: dict[str, str], news: asyncio.Event) -> "ConnectionPool":
+        """Returns this node's pool for a database. It sets ``news`` on every notification."""
+        key = asyncio.get_running_loop(), tuple(sorted(properties.items()))
+        if key not in _pools:
+            _pools[key] = ConnectionPool(key)
+        _pools[key]._users.append(news)
+        return _pools[key]
+
+    async def leave(self, news: asyncio.Event) -> None:
+        """Undoes ``join``. The caller must have no queries in progress."""
+        self._users.remove(news)
+        if not self._users:
+            del _pools[self._key]
+            await self._close_idle()
+            await self._listener.aclose()
+
+    async def listen(self) -> None:
+        """Starts listening for notifications, unless the pool already does.
+
+        Raises:
+            SourceUnavailable: The database is unreachable or rejects the connection.
+        """
+        if not self._listener:
+            self._has_tried.clear()
+            self._listener.start(self._listen(), "source.postgres.listen")
+        await self._has_tried.wait()
+        self.check_listening()
+
+    def check_listening(self) -> None:
+        """Raises ``SourceUnavailable`` if notifications no longer arrive."""
+        if self._problem:
+            raise SourceUnavailable(self._problem)
+
+    async def query(
+        self, table: str, statement: str, values: tuple[object, ...]
+    ) -> list[tuple[Any, ...]]:
+        """Runs a statement on ``table`` as soon as a connection is free, and returns its rows.
+
+        Raises:
+            SourceUnavailable: The statement failed or timed out.
+        """
+        from psycopg.pq import TransactionStatus
+
+        async with self._table_slots[table], self._slots:
+            connection = self._idle.pop() if self._idle else await self._connect()
+            # An interrupted query's connection is closed, or the request to cancel that query
+            # might hit the next one.
+            was_interrupted = False
+            try:
+                async with asyncio.timeout(POSTGRES_REQUEST_MS / 1000):
+                    try:
+                        return await _execute(connection, statement, values)
+                    except asyncio.CancelledError:
+                        was_interrupted = True
+                        raise
+            except TimeoutError as error:
+                raise SourceUnavailable("the database query timed out") from error
+            finally:
+                if was_interrupted or connection.info.transaction_status != TransactionStatus.IDLE:
+                    await connection.close()
+                else:
+                    self._idle.append(connection)
+
+    async def _connect(self) -> "AsyncConnection[Any]":
+        from psycopg import AsyncConnection, Error
+
+        properties: dict[str, Any] = dict(self._key[1])
+        try:
+            return await AsyncConnection.connect(
+                autocommit=True,
+                prepare_threshold=None,
+                client_encoding="utf8",
+                connect_timeout=POSTGRES_REQUEST_MS // 1000,
+                **properties,
+            )
+        except (Error, UnicodeError) as error:  # the latter is for a malformed host name
+            reason = _text(error) if isinstance(error, Error) else error
+            raise SourceUnavailable(f"the database can't be reached: {reason}") from error
+
+    async def _listen(self) -> None:
+        """Wakes the users on each notification, until the connection is lost."""
+        from psycopg import Error
+
+        problem, connection = "the connection to the database was lost", None
+        try:
+            connection = await self._connect()
+            await _execute(connection, f"listen {CHANNEL}", ())
+            self._problem = ""
+            self._has_tried.set()
+            with suppress(Error):
+                async for _ in connection.notifies():
+                    self._wake_users()
+        except SourceUnavailable as error:
+            problem = str(error)
+        finally:
+            self._problem = problem
+            self._has_tried.set()
+            self._wake_users()
+            if connection is not None:
+                await connection.close()
+            await self._close_idle()  # they have probably been lost too
+
+    def _wake_users(self) -> None:
+        for news in self._users:
+            news.set()
+
+    async def _close_idle(self) -> None:
+        while self._idle:
+            await self._idle.pop().close()
+
+
+async def _execute(
+    connection: "AsyncConnection[Any]", statement: str, values: tuple[object, ...]
+) -> list[tuple[Any, ...]]:
+    from psycopg import DataError, Error
+    from psycopg.errors import UndefinedTable
+
+    try:
+        cursor = await connection.execute(statement.encode(), values)
+        return await cursor.fetchall() if cursor.description is not None else []
+    except Error as error:
+        if isinstance(error.__context__, asyncio.CancelledError):
+            # The query failed while psycopg was cancelling it, but the task must still stop.
+            raise error.__context__ from None
+        if isinstance(error, DataError):
+            raise UnreadableValue(_text(error)) from error
+        kind = MissingTable if isinstance(error, UndefinedTable) else SourceUnavailable
+        raise kind(f"the database query failed: {_text(error)}") from error
+
+
+def _text(error: "Error") -> str:
+    """Returns a database error's message on one line, without the quoted SQL statement."""
+    text = error.diag.message_primary or str(error)
+    return " ".join(text.split()) or type(error).__name__
