@@ -276,7 +276,7 @@ PARTS = {
         "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
         "ID` shows the progress",
     ),
-    "outbox_rows": Component(
+    "outbox rows": Component(
         _outbox_rows,
         "rows are waiting in {}",
         "register the handlers, or correct or delete the rows. Delivery resumes automatically",

@@ -46,6 +46,7 @@ FEATURES = {
     9: (
         "flags for incomplete sagas",
         "service pauses",
+        "subscriptions to a whole outbox table",
     ),
 }
 """The user-facing names of the features that each apply version introduced."""

@@ -35,6 +35,7 @@ from perdure.engine.commands.apply_version import (
     STREAM_WRITERS,
     STREAMS,
     UNIQUE_KEYS,
+    WHOLE_OUTBOXES,
 )
 from perdure.engine.commands.commands import (
     AdoptRules,
@@ -68,7 +69,7 @@ from perdure.engine.commands.pool_commands import (
     RefreshPools,
 )
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
-from perdure.engine.tables.ruleset import ServicePause
+from perdure.engine.tables.ruleset import ALL_HANDLERS, RuleRow, ServicePause, Subscription
 from perdure.engine.tables.workflow_uses import ReusableKind
 
 _SINCE: dict[type[Command], int] = {
@@ -117,7 +118,16 @@ def needed_version(command: Command) -> int:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
     if type(command) is AdoptRules and any(type(row) is ServicePause for _, row in command.put):
         return SERVICE_PAUSES
+    if type(command) is AdoptRules and any(_shares_outbox(row) for _, row in command.put):
+        return WHOLE_OUTBOXES
     return _SINCE.get(type(command), 1)
+
+
+def _shares_outbox(row: RuleRow) -> bool:
+    """Returns whether a subscription serves a whole table, or takes part in a handover."""
+    return isinstance(row, Subscription) and (
+        row.sink == ALL_HANDLERS or row.is_removed or bool(row.predecessors)
+    )
 
 
 def _version_of_call(call: Invoke) -> int:

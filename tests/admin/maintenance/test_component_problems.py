@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import force_setattr, replace
 from tests.admin.api.running_node import RunningNode, request
 from tests.cli.terminal import Terminal
+from tests.node.sources.memory_outbox import MemoryOutbox
 from tests.node.sources.memory_source import MemoryBroker, Topic
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
@@ -46,7 +47,7 @@ _WITHOUT = {
 _FOLDERS = {
     "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
-    "sources": ("sources", "parked"),
+    "sources": ("sources", "outbox rows", "parked"),
     "webhooks": ("hooks", "webhooks", "webhook keys"),
     "schedules": ("schedules",),
     "streams": ("stream workers",),
@@ -113,22 +114,35 @@ def break_sources(node: RunningNode, port: int) -> str:
     return "postgres://main/perdure_outbox"
 
 
-def break_parked(node: RunningNode, port: int) -> str:
-    broker = MemoryBroker()
-    broker.topics["bad"] = Topic(1)
-    broker.append("bad", 0, None)  # an object needs a key
-
+def replace_source(node: RunningNode, source: str, replacement: Any) -> None:
     async def connect() -> None:
         readers: Any = node.node.components.runtime._factory.sources
         real = readers.open_source
 
         def open_source(id: str, subscription: Any, connection: Any) -> Any:
-            is_ours = subscription.source.startswith("kafka://")
-            return (broker.open_source if is_ours else real)(id, subscription, connection)
+            is_ours = subscription.source == source
+            return (replacement.open_source if is_ours else real)(id, subscription, connection)
 
         readers.open_source = open_source
 
     node._run(connect())
+
+
+def break_outbox_rows(node: RunningNode, port: int) -> str:
+    outbox = MemoryOutbox()
+    outbox.insert("Later/run")
+    replace_source(node, "postgres://jobs/jobs", outbox)
+    put(node, "/perdure/databases/jobs", {"properties": {"host": "127.0.0.1", "port": str(port)}})
+    wanted = {"source": "postgres://jobs/jobs", "sink": "service://*/*"}
+    assert node.admin("POST", "/subscriptions", wanted).status == 201
+    return "rows are waiting in postgres://jobs/jobs"
+
+
+def break_parked(node: RunningNode, port: int) -> str:
+    broker = MemoryBroker()
+    broker.topics["bad"] = Topic(1)
+    broker.append("bad", 0, None)  # an object needs a key
+    replace_source(node, "kafka://main/bad", broker)
     cluster = {"name": "main", "properties": {"bootstrap.servers": f"127.0.0.1:{port}"}}
     assert node.admin("POST", "/kafka-clusters", cluster).status == 201
     wanted = {"source": "kafka://main/bad", "sink": "service://Keyed/put"}
@@ -325,6 +339,7 @@ def break_traces(node: RunningNode, port: int) -> str:
 
 BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "sources": break_sources,
+    "outbox rows": break_outbox_rows,
     "parked": break_parked,
     "hooks": break_hooks,
     "webhooks": break_webhooks,

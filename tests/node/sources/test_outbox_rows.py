@@ -1,11 +1,13 @@
 """Two subscriptions to the same rows of an outbox are refused, however their address is written."""
 
 import pytest
+from msgspec.structs import replace
 
 from perdure.core.errors import Conflict
-from perdure.engine.tables.ruleset import Connection, Subscription
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Connection, Subscription
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
+from perdure.node.sources.outbox_rows import find_predecessors
 
 SHOP = {"host": "db1,db2", "dbname": "shop", "user": "perdure"}
 
@@ -65,3 +67,19 @@ def test_local_addresses_are_the_same() -> None:
     ruleset = edits.add_connection(ruleset, "postgres/other", local)
     with pytest.raises(Conflict):
         subscribe(subscribe(ruleset, "sub_1", "postgres://main/x"), "sub_2", "postgres://other/x")
+
+
+def test_older_subscription_keeps_its_rows_while_connections_move_one_at_a_time() -> None:
+    ruleset = subscribe(
+        replace(made(), version=1), "sub_2", "postgres://other/outbox", ALL_HANDLERS
+    )
+    for address in ("postgres/main", "postgres/other"):
+        ruleset = edits.change_connection(ruleset, address, SHOP | {"host": "db3"})
+        rows = ruleset.subscriptions
+        assert list(find_predecessors(rows, rows["sub_2"])) == ["sub_1"]
+
+
+def test_whole_table_may_not_move_to_rows_that_are_read() -> None:
+    ruleset = subscribe(made(host="db3"), "sub_2", "postgres://other/outbox", ALL_HANDLERS)
+    with pytest.raises(Conflict, match="sub_1 already reads"):
+        edits.change_connection(ruleset, "postgres/other", SHOP)
