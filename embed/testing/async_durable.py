@@ -14,7 +14,7 @@ from os import PathLike
 from typing import Any, Never, ParamSpec, Self, TypeVar, Unpack, overload
 
 from perdure.embed.testing.durable import Durable, Replay
-from perdure.embed.testing.fixture_client import FixtureClient
+from perdure.embed.testing.fixture_client import AsyncFixtureClient, is_awaited_by_engine
 from perdure.embed.testing.limit_rules import LimitOptions
 from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
@@ -55,7 +55,7 @@ class AsyncDurable:
     @property
     def client(self) -> Client:
         """An async ``Client`` for the test's engine. See ``Durable.client``."""
-        return FixtureClient(self._durable, self._do)
+        return AsyncFixtureClient(self._durable, self._do)
 
     @property
     def now(self) -> datetime:
@@ -272,6 +272,7 @@ class AsyncDurable:
         loop = asyncio.get_running_loop()
 
         async def run_there(step: Coroutine[Any, Any, Any]) -> Any:
+            is_awaited_by_engine.set(True)
             return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(step, loop))
 
         self._durable._hooks.run_async = run_there

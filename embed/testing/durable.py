@@ -244,7 +244,8 @@ class Durable(EngineDriver):
         """A ``SyncClient`` connected to the test's engine.
 
         Use it to test code that needs a client. After each request, handlers run until they block.
-        The virtual clock skips ahead while the client waits for a result.
+        The virtual clock skips ahead while the client waits for a result. Synchronous steps can use
+        this client too, and async steps can use ``durable_async.client``.
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 

@@ -17,7 +17,9 @@ from perdure.embed.embedded_node import EmbeddedNode
 from perdure.embed.testing.errors import Stuck
 from perdure.embed.testing.outside_waits import RunId, Wait, describe_waits, find_outside_waits
 from perdure.embed.testing.service_link import ServiceLink
+from perdure.embed.testing.step_requests import StepRequests
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
+from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Queued, Result
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
@@ -30,6 +32,8 @@ from perdure.node.registry.model import OnMaxAttempts
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.runtime.payloads import UNCHANGED
 from perdure.sdk.serving.replay import Recording
+from perdure.sdk.steps.current_step import executing
+from perdure.sdk.steps.running import end_all
 from perdure.server.host_process import HostProcess
 from perdure.server.node import Node
 from perdure.storage.memory import MemoryStorage
@@ -68,7 +72,10 @@ class EngineInTest:
 
     def __init__(self, is_working: Callable[[], bool]) -> None:
         self.clock = VirtualClock()
-        self.loop = VirtualLoop(self.clock, is_working, self._on_idle)
+        self.step_requests = requests = StepRequests()
+        self.loop = VirtualLoop(
+            self.clock, lambda: requests.has_busy_step() or is_working(), self._on_idle
+        )
         self.is_open = False
         self.has_schedules = False
         self.link: ServiceLink
@@ -135,8 +142,11 @@ class EngineInTest:
 
     async def close(self) -> None:
         """Stops the engine and discards its data."""
+        self.is_open = False
+        if executing:  # steps that are still waiting for a response
+            end_all()
         await self._abandon()
-        self._storage, self.is_open = MemoryStorage(), False
+        self._storage = MemoryStorage()
         self.unretained.clear()
 
     @property
@@ -165,6 +175,7 @@ class EngineInTest:
     async def _abandon(self) -> None:
         node, self._node = self._node, None
         self._is_up.clear()
+        self.step_requests.disconnect()
         if node is not None:
             await node.abandon()
 
@@ -243,7 +254,8 @@ class EngineInTest:
     def _find(self, invocation_id: str) -> object:
         id = parse_invocation_id(invocation_id)
         partitions = self._node.node.partitions if self._node is not None else ()
-        rows = (local.processor.store.invocations.get(id) for local in partitions)
+        stores = (local.processor.store for local in partitions)
+        rows = (store.invocations.get(find_joined(store, id) or id) for store in stores)
         return next((row for row in rows if row is not None), None)
 
     def find_waits(self) -> set[Wait]:

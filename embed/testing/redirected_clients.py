@@ -1,8 +1,7 @@
 """Connects the ``perdure.django`` clients to the ``durable`` fixture's engine."""
 
-import asyncio
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextvars import Context, copy_context
 from datetime import datetime
 from typing import Any
@@ -11,8 +10,6 @@ from perdure.embed.testing.engine_driver import EngineDriver
 from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
-from perdure.sdk.errors import Unreachable
-from perdure.web.buffered_response import WholeResponse
 
 _ASGIREF_VARIABLES = (
     "asgiref.local",
@@ -44,34 +41,10 @@ class _Engine:
         self._driver = driver
 
     def connect(self, *, is_admin: bool = False) -> Client:
-        return RedirectedClient(self._driver, _run_outside_view, is_admin=is_admin)
+        return FixtureClient(self._driver, _run_outside_view, is_admin=is_admin)
 
     def now(self) -> datetime:
         return self._driver.now
-
-
-class RedirectedClient(FixtureClient):
-    """A fixture client that can also be called from a step.
-
-    In that case, another thread is already running the engine, so requests are handed to that
-    thread.
-    """
-
-    async def fetch(
-        self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
-    ) -> WholeResponse:
-        driver = self._driver
-        if not driver._is_called_back:
-            return await super().fetch(method, path, body, headers, **options)
-
-        async def request() -> WholeResponse:
-            engine = driver._engine
-            if self._is_admin and not engine.is_up:  # a request would revive the admin API
-                raise Unreachable("the test's engine has crashed")
-            client = engine.admin if self._is_admin else engine.ingress
-            return await client.fetch(method, path, body, headers, **options)
-
-        return asyncio.run_coroutine_threadsafe(request(), driver.loop).result()
 
 
 async def _run_outside_view(function: Callable[[], Any]) -> Any:

@@ -24,12 +24,13 @@ from perdure.sdk.api.context import running
 from perdure.sdk.api.handlers import Handler, Service, declared
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.runtime.step_hooks import DEFAULT_HOOKS
+from perdure.sdk.runtime.threads import are_computing
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import describe_function
-from perdure.sdk.steps.running import are_running, end_all
+from perdure.sdk.steps.running import end_all
 from perdure.web.exchange import Application, Exchange
 
 OnHead = Callable[[Exchange], None]
@@ -168,8 +169,8 @@ class ServicesInTest:
         return self.app.find(recording.service, recording.handler) is not None
 
     def are_working(self) -> bool:
-        """Returns whether a service is computing or waiting for I/O."""
-        return are_running() or (self._asgi is not None and self._asgi.is_working)
+        """Returns whether a service is computing or waiting for I/O, other than in a step."""
+        return are_computing() or (self._asgi is not None and self._asgi.is_working)
 
     def _start(self, clock: VirtualClock) -> tuple[Application, OnHead | None]:
         if self._asgi is not None:

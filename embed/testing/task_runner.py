@@ -11,8 +11,9 @@ from typing import Any
 from perdure.embed.testing.django_tasks import is_set_up
 from perdure.embed.testing.engine_driver import EngineDriver
 from perdure.embed.testing.errors import Stuck
+from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.embed.testing.patches import Patches
-from perdure.embed.testing.redirected_clients import RedirectedClient, context_outside_view
+from perdure.embed.testing.redirected_clients import context_outside_view
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Unreachable
@@ -58,7 +59,7 @@ class TaskRunner:
         async def run(function: Callable[[], Any]) -> Any:
             return self._block(function)
 
-        client = RedirectedClient(self._driver, run, is_admin=is_admin)
+        client = FixtureClient(self._driver, run, is_admin=is_admin)
         return SyncClient(client=client, runner=InlineRunner())
 
     async def _send(self, requests: Requests) -> None:

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from perdure.proto.supervision import RunningStep
-from perdure.sdk.runtime.threads import are_computing
 from perdure.sdk.steps.current_step import executing
 
 if TYPE_CHECKING:
@@ -30,11 +29,6 @@ def set_executing(step: "StepExecution", is_executing: bool) -> None:
         executing.discard(step)
     if watcher is not None:
         watcher([each.describe_attempt() for each in executing])
-
-
-def are_running() -> bool:
-    """Returns whether any step or synchronous handler is executing in this process."""
-    return bool(executing) or are_computing()
 
 
 def reload_functions() -> None:

@@ -11,7 +11,8 @@ from perdure.proto.frames import REQUESTED_ACK, Frame, FrameReader, MessageType,
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
-from perdure.sdk.steps.running import are_running
+from perdure.sdk.runtime.threads import are_computing
+from perdure.sdk.steps.current_step import executing
 
 Main = Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]]
 _RUN, _SLEEP, _CALL = 0x8011, 0x800C, 0x800D
@@ -100,7 +101,7 @@ class SimulatedServer:
         while self.output is None:
             moved: asyncio.Future[bool] = loop.create_future()
             loop.call_soon(self._advance_into, moved)  # as the real world does, not in a task
-            if not await moved or are_running():
+            if not await moved or executing or are_computing():
                 await asyncio.sleep(0.0005)
         return self.output
 

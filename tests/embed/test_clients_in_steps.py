@@ -1,0 +1,109 @@
+"""Steps that use the fixture's clients."""
+
+import asyncio
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from perdure import Retry, Service, StepFailed, Unreachable, signal, step
+from perdure.sdk.steps.current_step import executing
+from perdure.testing import Durable, Stuck
+
+jobs = Service("JobsOfSteps")
+application = SimpleNamespace()
+
+
+@jobs.handler
+async def nap(seconds: int) -> int:
+    await asyncio.sleep(seconds)
+    return seconds
+
+
+@jobs.handler
+async def listen() -> str:
+    return await signal("word", str)
+
+
+@step
+def use_sync_client() -> str:
+    listener = application.client.send(listen)
+    listener.signal("word", listener.describe().handler)
+    return f"{listener.result()} {application.client.call(nap, 86400)}"
+
+
+@step
+async def use_async_client() -> str:
+    listener = await application.client.send(listen)
+    await listener.signal("word", (await listener.describe()).handler)
+    return f"{await listener.result()} {await application.client.call(nap, 86400)}"
+
+
+@step
+async def block() -> None:
+    application.client.send(listen)
+
+
+@step
+def wait_forever() -> None:
+    try:
+        application.client.call(listen)
+    except Unreachable:
+        application.released.set()
+
+
+@step
+def call_nap() -> int:
+    return application.client.call(nap, 5)
+
+
+@jobs.handler
+async def run_step(name: str) -> str | int | None:
+    return await globals()[name]()
+
+
+def test_sync_step_sends_signals_and_calls(durable):
+    application.client = durable.client
+    run = durable.run(run_step, "use_sync_client")
+    assert (run.result, run.tries("use_sync_client")) == ("listen 86400", 1)
+
+
+def test_async_step_sends_signals_and_calls(durable_async):
+    client = application.client = durable_async.client
+
+    async def test():
+        return await asyncio.gather(*(client.call(run_step, "use_async_client") for _ in "ab"))
+
+    assert asyncio.run(test()) == ["listen 86400"] * 2
+
+
+@pytest.mark.slow
+def test_call_from_a_step_survives_crashes(durable):
+    application.client = durable.client
+    assert {run.result for run in durable.crashes(run_step, "call_nap")} == {5}
+
+
+def test_blocking_the_engines_loop_is_explained(durable):
+    application.client = durable.client
+    with pytest.raises(Stuck, match=r"durable_async\.client"):
+        _ = durable.run(run_step, "block").result
+
+
+def test_waiting_step_ends_with_its_test():
+    with Durable() as durable:
+        application.client, application.released = durable.client, threading.Event()
+        with pytest.raises(Stuck, match="signal word"):
+            _ = durable.run(run_step, "wait_forever").result
+    assert application.released.wait(60)
+    assert not executing
+
+
+@step(timeout=600, retry=Retry(tries=1))
+async def call_impatiently() -> int:
+    return await application.client.call(nap, 86400)
+
+
+def test_waiting_step_times_out(durable_async):
+    application.client = durable_async.client
+    with pytest.raises(StepFailed, match="TimeoutError"):
+        asyncio.run(application.client.call(run_step, "call_impatiently"))
