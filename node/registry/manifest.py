@@ -161,7 +161,7 @@ def parse_manifest(body: bytes, sdk_version: str | None) -> Discovered:
 
 
 def _service(declared: _Service) -> Service:
-    _check_name(declared.name, _SERVICE_NAME, "service")
+    _check_name(declared.name, _SERVICE_NAME, "service", "digits, underscores, dots and hyphens")
     is_ours = f"{declared.name.lower()}.".startswith("perdure.")
     if is_ours or declared.name.lower().startswith("restate") or declared.name == "openapi":
         raise ReservedServiceName(f"the service name {declared.name!r} is reserved: choose another")
@@ -186,7 +186,7 @@ def _service(declared: _Service) -> Service:
 def _handler(
     service: _Service, service_type: ServiceType, service_public: bool, declared: _Handler
 ) -> Handler:
-    _check_name(declared.name, _HANDLER_NAME, "handler")
+    _check_name(declared.name, _HANDLER_NAME, "handler", "digits and underscores")
     location = f"{service.name}/{declared.name}"
     kind = _HANDLER_KINDS.get((service.ty, declared.ty))
     if kind is None:
@@ -300,9 +300,12 @@ def _schema(location: str, raw: msgspec.Raw) -> bytes | None:
     return text
 
 
-def _check_name(name: str, pattern: re.Pattern[str], what: str) -> None:
+def _check_name(name: str, pattern: re.Pattern[str], what: str, allowed: str) -> None:
     if not pattern.fullmatch(name) or len(name.encode()) > NAME_BYTES_MAX:
-        raise BadManifest(f"{name!r} is not a valid {what} name")
+        raise BadManifest(
+            f"{name!r} is not a valid {what} name: use up to {NAME_BYTES_MAX} ASCII letters, "
+            f"{allowed}. Start with a letter, or with an underscore followed by a letter or digit"
+        )
 
 
 def _check_content_type(location: str, content_type: str | None) -> None:

@@ -135,7 +135,7 @@ def test_invalid_service_names(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["", "a.b", "a-b", "1", "run\n", "a" * 256])
 def test_invalid_handler_names(name: str) -> None:
-    with pytest.raises(BadManifest):
+    with pytest.raises(BadManifest, match="letters, digits and underscores"):
         parse(service(handlers=[{"name": name}]))
 
 
