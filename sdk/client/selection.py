@@ -433,11 +433,8 @@ def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
         query["label"] = format_labels(to_label_filter(labels).items())
     if (status := filters.get("status")) is not None:
         names = {status} if isinstance(status, str) else set(status)
-        if not names or not (names <= _ENDINGS or names.isdisjoint(_ENDINGS)):
-            raise ValueError(
-                "status needs at least one value, and can't combine the outcomes "
-                f"{', '.join(sorted(_ENDINGS))} with other statuses: got {sorted(names)}"
-            )
+        if not names:
+            raise ValueError("status needs at least one value")
         query["result" if names <= _ENDINGS else "status"] = ",".join(sorted(names))
     if (saga := filters.get("saga")) not in (None, "incomplete"):
         raise ValueError(f"saga must be 'incomplete', not {saga!r}")

@@ -254,7 +254,6 @@ def test_unset_filter_never_widens_a_change(durable: Durable, filters: dict[str,
     "filters",
     [
         {"status": []},
-        {"status": ["failed", "paused"]},
         {"labels": {"customer": None}},
         {"labels": {"a=b": "c"}},
         {"label": {"a": "b"}},
@@ -330,3 +329,19 @@ def test_embedded_engine_pages_without_a_port() -> None:
             await selection
 
     asyncio.run(work())
+
+
+def test_statuses_and_outcomes_can_be_mixed(durable: Durable) -> None:
+    client = durable.client
+    failed, paused, succeeded, cancelled, _ = (client.send(cut, n) for n in (-1, 900, 1, 900, 900))
+    paused.pause()
+    cancelled.cancel()
+    succeeded.result()
+    mixed = client.list(service=studio, status=["failed", "paused", "cancelled"])
+    first = mixed.page(2)
+    ids = [run.id for run in first.items + mixed.page(2, first.cursor).items]
+    assert sorted(ids) == sorted([failed.id, paused.id, cancelled.id])
+    assert len([*client.list(status=["failed", "completed"])]) == 3
+    results = mixed.retry(dry_run=True), mixed.kill(dry_run=True), mixed.purge()
+    assert [(each.done, each.skipped) for each in results] == [(2, 1), (1, 2), (2, 1)]
+    assert [run.id for run in client.list(status="completed")] == [succeeded.id]

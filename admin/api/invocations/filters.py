@@ -6,7 +6,7 @@ older release ignores filters that it doesn't support.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -42,7 +42,7 @@ _ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
 _FAILURES_MIN = 3
 _WAIT_MS = 600_000
 _ORIGIN = re.compile(r"\S+ at \S+\.py:\d+")
-_STATUS_CHOICES = ", ".join((*STATUSES, *SYNONYMS, *ALIASES))
+_STATUS_CHOICES = ", ".join((*STATUSES, *OUTCOMES, *SYNONYMS, *ALIASES))
 
 
 class Filter(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +55,8 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     statuses: frozenset[str] | None = None
+    # Narrows the status "completed" to these outcomes, without excluding other statuses.
+    completed_as: frozenset[str] | None = None
     outcomes: frozenset[str] | None = None
     service: str | None = None
     handler: str | None = None
@@ -82,7 +84,14 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def needs_failure(self) -> bool:
         """True if the filter selects by error message or by outcome."""
-        return self.error is not None or self.outcomes is not None
+        return self.error is not None or self.outcomes is not None or self.completed_as is not None
+
+    def format_statuses(self, statuses: Iterable[str]) -> str:
+        """Returns the ``status`` parameter that narrows this filter to some of its statuses."""
+        names = set(statuses)
+        if self.completed_as is not None and "completed" in names:
+            names = names - {"completed"} | self.completed_as
+        return ",".join(sorted(names))
 
     def admits(self, row: invocations.Invocation) -> bool:
         """Returns whether an invocation may match, judging only by its stored row.
@@ -136,6 +145,11 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         """
         return (
             (self.statuses is None or invocation.status in self.statuses)
+            and (
+                self.completed_as is None
+                or invocation.status != "completed"
+                or outcome_shown(invocation) in self.completed_as
+            )
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
             and (self.deployment is None or self.deployment in _deployments_of(invocation))
             and (self.error is None or _contains(_error_text(invocation), self.error))
@@ -268,7 +282,7 @@ def _error_text(invocation: Invocation) -> str:
 def _parse_statuses(text: str) -> frozenset[str]:
     names = resolve_synonyms(_parse_names(text.lower()))
     statuses = frozenset(shown for name in names for shown in ALIASES.get(name, (name,)))
-    if unknown := statuses - set(STATUSES):
+    if unknown := statuses - {*STATUSES, *OUTCOMES}:
         raise ValueError(f"{min(unknown)!r}: expected {_STATUS_CHOICES}")
     return statuses
 
@@ -387,8 +401,13 @@ def filter_of(request: Request, now_ms: int) -> Filter:
     needs_attention = request.get(ATTENTION)
     if needs_attention:
         statuses = (statuses or _ATTENTION_STATUSES) & _ATTENTION_STATUSES
+    completed_as = None
+    if statuses and (outcomes := statuses.intersection(OUTCOMES)):
+        completed_as = None if "completed" in statuses else outcomes
+        statuses = statuses - outcomes | {"completed"}
     return Filter(
         statuses=statuses,
+        completed_as=completed_as,
         outcomes=request.get(RESULT),
         service=request.get(SERVICE),
         handler=request.get(HANDLER),

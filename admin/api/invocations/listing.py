@@ -16,7 +16,7 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import groupby, islice
 from typing import Annotated, cast
 
 import msgspec
@@ -270,6 +270,15 @@ def _sort_keys(
 
     This chooses which indexes to scan. The caller still has to check each row against the filter.
     """
+    if criteria.statuses and criteria.completed_as:  # statuses and outcomes have separate indexes
+        part = partial(msgspec.structs.replace, criteria, completed_as=None)
+        parts = [part(outcomes=criteria.completed_as)]
+        if unfinished := criteria.statuses - {"completed"}:
+            parts.append(part(statuses=unfinished))
+        keys = merge(
+            *(_sort_keys(context, each, partition, before) for each in parts), reverse=True
+        )
+        return (sort_key for sort_key, _ in groupby(keys))
     store = store_of(context, partition)
     oldest = sort_key_of_time(criteria.created_after_ms or 0)
     names = STATUSES if criteria.statuses is None else criteria.statuses

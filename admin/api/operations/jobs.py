@@ -99,7 +99,7 @@ class JobRequest(msgspec.Struct, kw_only=True):
     """An operation to apply to all invocations that match `filter` or are listed in `ids`.
 
     - `filter` accepts the query parameters of `GET /perdure/invocations`. A retry selects failed
-      invocations unless the filter includes `result`.
+      invocations unless the filter names other outcomes.
     - `deployment` is `keep`, `latest` or an ID. It applies to resume, retry and restart-as-new.
     - `dry_run` returns a preview instead of starting the job.
     - `include` lists the kinds of invocations that a retry shouldn't skip. Selecting by `ids` or by
@@ -365,9 +365,8 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
     now_ms = context.clock.now_ms() + 1
     before_ms = min(now_ms, criteria.created_before_ms or now_ms)
     return {
-        **({RESULT.name: "failed"} if body.verb == "retry" else {}),
-        **body.filter,
-        STATUS.name: ",".join(sorted(statuses)),
+        **(_retry_filter(body) if body.verb == "retry" else body.filter),
+        STATUS.name: criteria.format_statuses(statuses),
         CREATED_BEFORE.name: format_time(before_ms),
     }
 
@@ -429,7 +428,7 @@ async def _find_left_out(
         return [], False
     loop = asyncio.get_running_loop()
     deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
-    query = {**body.filter, STATUS.name: ",".join(statuses)}
+    query = {**body.filter, STATUS.name: criteria.format_statuses(statuses)}
     rows: list[_Row] = []
     cursor = None
     while True:
@@ -454,13 +453,19 @@ async def _apply(
     return [Note(each.invocation_id, "failed", each.error) for each in outcome.failed]
 
 
+def _retry_filter(body: JobRequest) -> dict[str, str]:
+    """Returns a retry's filter, which selects failed invocations unless it names outcomes."""
+    outcomes = filter_of(_list_request(body.filter), 0).completed_as or {"failed"}
+    return {RESULT.name: ",".join(sorted(outcomes)), **body.filter}
+
+
 def _make_retry(
     context: Context, body: JobRequest, read: ReadPage, viewer: Caller | None
 ) -> RetryJob:
     include, ids = [*body.include], set(body.ids)
     if ids or HANDLER.name in body.filter:
         include.append("handled")
-    criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)
+    criteria = filter_of(_list_request(_retry_filter(body)), 0)
     if ids or "cancelled" in (criteria.outcomes or ()):
         include.append("cancelled")
 
