@@ -34,7 +34,10 @@ CYCLES = [
         "members promises rerun_states server_options states",
     ),
     # A client returns handles and selections, which make their requests through that client.
-    ("sdk.client", "async_client bulk_sends erasure inspection selection signals started"),
+    (
+        "sdk.client",
+        "async_client bulk_sends erasure inspection schedules selection signals started",
+    ),
     # A step adds itself to the registry, through which supervisors and tests list and stop it.
     ("sdk.steps", "running step_execution"),
     # An adapter reports statements to the guard, which asks the adapter about its transaction.

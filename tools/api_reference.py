@@ -52,9 +52,12 @@ _SECTIONS = {
     "Clients": (
         "",
         "Client ClientCall Started Status Events Inspection Selection Listed Page BulkResult "
-        "Refusal RetryNote Erasure",
+        "Refusal RetryNote Erasure RecordedStep Schedules ListedSchedule",
     ),
-    "Synchronous client": ("", "SyncClient SyncCall SyncStarted SyncSelection SyncListed"),
+    "Synchronous client": (
+        "",
+        "SyncClient SyncCall SyncStarted SyncSelection SyncListed SyncSchedules",
+    ),
     "Serving and embedding": ("", "lifespan connected Embedded aws_lambda"),
     "Middleware": ("", "handler_middleware step_middleware Attempt propagate"),
     "Serialization and encryption": ("", "register_type AesGcmCodec PayloadCodec decode_text"),
@@ -97,7 +100,7 @@ _RETURNED = {
     "django.delivery": "django.SentMessage",
     "sdk.api.calls": "CallOptions",
     "sdk.api.context": "Info Awakeable",
-    "sdk.api.handler_options": "Options ServiceOptions HandlerOptions",
+    "sdk.api.handler_options": "Options ServiceOptions",
     "sdk.api.handlers": "BoundHandler",
     "sdk.api.mappings": "Entries",
     "sdk.api.promises": "Promise",
@@ -106,9 +109,11 @@ _RETURNED = {
     "sync.Promise",
     "sdk.client.async_client": "ClientCall",
     "sdk.outbox.outbox": "OutboxCall",
+    "sdk.client.schedules": "Schedules",
     "sdk.client.selection": "Page Refusal RetryNote",
     "sdk.client.started": "Status Events",
     "sdk.client.sync_client": "SyncCall SyncStarted SyncListed",
+    "sdk.client.sync_schedules": "SyncSchedules",
     "sdk.client.sync_selection": "SyncSelection",
     "testing": "Durable AsyncDurable Run Stub Stuck ReplayDiffers",
 }
@@ -117,7 +122,7 @@ _WITHOUT_CONSTRUCTOR = (
     "Attempt BulkResult Call CurrentStep Erasure Handler Inspection Listed PayloadCodec Rewind "
     "Selection Sent Started State Workflow streams.StreamWriter sync.Awakeable sync.Pending "
     "django.Backend django.SyncDjangoClient django.DjangoClient django.SentMessage "
-    "django.TaskFailed"
+    "django.TaskFailed ListedSchedule RecordedStep"
 )
 # The structs that `**options` stands for.
 _OPTIONS = {

@@ -39,7 +39,7 @@ The server retains earlier values, so it can report which signature a call was m
 """
 _PAUSE_S_MAX = 60
 _SOURCE = "input"
-_ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
+_ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: ', b'"[encoded input: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 
 

@@ -209,6 +209,9 @@ class Step(Generic[P, R]):
         if self.options.at_most_once:
             check_not_repeatable(self.name)
 
+    def _resolve_codec(self) -> Codec:
+        return self._codec or _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
+
     def _record(
         self, attempt: HandlerAttempt, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> DurableFuture[R]:
@@ -220,7 +223,7 @@ class Step(Generic[P, R]):
             if attempt.loop.is_paused:
                 copy_value((args, kwargs))  # raises if an argument is a pending result
         if self._codec is None:  # the return type was a forward reference
-            self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
+            self._codec = self._resolve_codec()
         journal, values = attempt.journal, args
         if self._carrier is not None:
             values += find_bound_values(self._carrier, self.scope)

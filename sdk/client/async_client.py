@@ -53,6 +53,7 @@ from perdure.web.request_stream import Origin, StreamFailure
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
     from perdure.sdk.client.erasure import Erasure
+    from perdure.sdk.client.schedules import Schedules
     from perdure.sdk.client.selection import Filters, Selection
     from perdure.sdk.client.tls import TlsFiles
 
@@ -388,9 +389,8 @@ class Client:
             handler: A handler or its name. If you pass a handler, results have its declared type.
             key: The key of an object or workflow.
             status: One or more statuses, such as ``"paused"``, or outcomes, such as ``"failed"``.
-                You can't mix statuses and outcomes.
             since: The earliest creation time, as a ``datetime`` or as a duration before now. If you
-                filter by outcome, it is the earliest completion time instead.
+                select only outcomes, it is the earliest completion time instead.
             until: The exclusive upper bound for the same time, in the same form.
             saga: Pass ``"incomplete"`` for the invocations in which a compensation has failed or
                 was skipped.
@@ -398,6 +398,13 @@ class Client:
         from perdure.sdk.client.selection import Selection  # rarely needed
 
         return Selection(self, filters)
+
+    @property
+    def schedules(self) -> "Schedules":
+        """The server's schedules, which you can create, list, pause, resume and delete."""
+        from perdure.sdk.client.schedules import Schedules  # rarely needed
+
+        return Schedules(self)
 
     async def erase(
         self,

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from datetime import datetime
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar, overload
 from urllib.parse import quote
 
 import msgspec
@@ -17,10 +17,13 @@ from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.steps.current_step import awaiting_invocation
 
 if TYPE_CHECKING:
+    from perdure.sdk.api.steps import Step
     from perdure.sdk.client.async_client import Client
     from perdure.sdk.client.inspection import Inspection
+    from perdure.sdk.client.recorded_steps import RecordedStep
 
 R = TypeVar("R")
+T = TypeVar("T")
 ENCODED = {"content-type": BINARY}
 """The content type for values, which a ``PayloadCodec`` may have encrypted."""
 _TEXT = {"content-type": "text/plain"}
@@ -144,6 +147,31 @@ class Handle(Generic[R]):
         """Fetches the invocation's current status, labels, timestamps and error."""
         client, codec = self._origin
         return await client._describe(self.id, codec)
+
+    @overload
+    async def steps(self) -> "list[RecordedStep[Any]]": ...
+    @overload
+    async def steps(self, step: "Step[..., T]") -> "list[RecordedStep[T]]": ...
+    async def steps(self, step: Any = None) -> "list[RecordedStep[Any]]":
+        """Returns the steps that the current run has called so far, in order, with their results.
+
+        This requires the ``read`` permission, and makes one request for each result.
+
+        Args:
+            step: Selects the calls of one step, whose results then have its declared type. By
+                default, results are plain JSON values, or ``bytes`` if they aren't JSON.
+
+        Raises:
+            TerminalError: The journal is no longer retained (``code`` 410).
+        """
+        from perdure.sdk.client.recorded_steps import StepReader  # rarely needed
+
+        client, path = self._origin[0], f"/perdure/invocations/{quote(self.id, safe='')}"
+
+        async def get(suffix: str) -> bytes:
+            return await client._admin().request("GET", path + suffix, b"", {})
+
+        return await StepReader(get, client.payloads, step).read()
 
     async def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
         """Returns a report of the invocation's step arguments, call arguments and stack traces.

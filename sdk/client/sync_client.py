@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import BulkHandler
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters
+    from perdure.sdk.client.sync_schedules import SyncSchedules
     from perdure.sdk.client.sync_selection import SyncSelection
 
 P = ParamSpec("P")
@@ -189,6 +190,13 @@ class SyncClient:
         from perdure.sdk.client.sync_selection import SyncSelection  # rarely needed
 
         return SyncSelection(self._client.list(**filters), self._runner, bind_listed)
+
+    @property
+    def schedules(self) -> "SyncSchedules":
+        """The server's schedules. See ``Client.schedules``."""
+        from perdure.sdk.client.sync_schedules import SyncSchedules  # rarely needed
+
+        return SyncSchedules(self._client.schedules, self._runner)
 
     def erase(
         self,

@@ -5,7 +5,7 @@ from collections.abc import (
     Coroutine,
     Iterator,
 )
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, overload
 
 import msgspec
 
@@ -14,7 +14,9 @@ from perdure.sdk.options import Duration
 from perdure.sdk.steps.current_step import awaiting_invocation
 
 if TYPE_CHECKING:
+    from perdure.sdk.api.steps import Step
     from perdure.sdk.client.inspection import Inspection
+    from perdure.sdk.client.recorded_steps import RecordedStep
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -45,6 +47,14 @@ class SyncHandle(Generic[R]):
     def describe(self) -> "SyncListed":
         """Fetches the invocation's current status, labels, timestamps and error."""
         return bind_listed(self._do(self._started.describe()), self.__dict__["runner"])
+
+    @overload
+    def steps(self) -> "list[RecordedStep[Any]]": ...
+    @overload
+    def steps(self, step: "Step[..., T]") -> "list[RecordedStep[T]]": ...
+    def steps(self, step: Any = None) -> "list[RecordedStep[Any]]":
+        """Returns the invocation's steps with their results. See ``Started.steps``."""
+        return self._do(self._started.steps(step))
 
     def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
         """Returns the invocation's step arguments and stack traces. See ``Started.inspect``."""

@@ -51,8 +51,8 @@ _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
-_MIX_UP_MARKER = "results were mixed up"
-_MIX_UP_STEP = describe(commands.run(0, _MIX_UP_MARKER))
+MIX_UP_MARKER = "results were mixed up"
+_MIX_UP_STEP = describe(commands.run(0, MIX_UP_MARKER))
 _DEFAULTS_NAME = DEFAULT_VALUES.encode()
 _NAME_END_MAX = 32  # only a completion ID precedes that name in its command
 _ACCEPT_ADVICE = "If the recorded results are still valid, resume it with --accept-arguments."
@@ -415,7 +415,7 @@ class Journal:
             advice = "Restore the old order, or rerun the invocation if steps have run since. "
             advice += _ACCEPT_ADVICE
             if self._has_foreign_result:  # restoring the old order would silently use that result
-                self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
+                self.send(*commands.run(self.next_completion(), MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
             advice = f"{advice} Iterate over sets with sorted()."
             self.mismatch = JournalMismatch(

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.context import uuid4 as uuid4
     from perdure.sdk.api.continuation import continue_as_new as continue_as_new
     from perdure.sdk.api.gathering import Gather as Gather
+    from perdure.sdk.api.handler_options import HandlerOptions as HandlerOptions
     from perdure.sdk.api.handlers import Handler as Handler
     from perdure.sdk.api.handlers import Object as Object
     from perdure.sdk.api.handlers import Service as Service
@@ -61,6 +62,8 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client as Client
     from perdure.sdk.client.erasure import Erasure as Erasure
     from perdure.sdk.client.inspection import Inspection as Inspection
+    from perdure.sdk.client.recorded_steps import RecordedStep as RecordedStep
+    from perdure.sdk.client.schedules import ListedSchedule as ListedSchedule
     from perdure.sdk.client.selection import BulkResult as BulkResult
     from perdure.sdk.client.selection import Selection as Selection
     from perdure.sdk.client.started import Listed as Listed
@@ -115,6 +118,7 @@ _MODULES = {
     "sdk.api.gathering": "Gather",
     "sdk.api.pools": "Pool",
     "sdk.api.unique": "Unique",
+    "sdk.api.handler_options": "HandlerOptions",
     "sdk.api.handlers": "Handler Object Service Workflow handler",
     "sdk.api.labels": "label",
     "sdk.api.mappings": "mapping",
@@ -132,6 +136,8 @@ _MODULES = {
     "sdk.client.async_client": "Client",
     "sdk.client.erasure": "Erasure",
     "sdk.client.inspection": "Inspection",
+    "sdk.client.recorded_steps": "RecordedStep",
+    "sdk.client.schedules": "ListedSchedule",
     "sdk.client.selection": "BulkResult Selection",
     "sdk.client.started": "Listed Rewind Started",
     "sdk.client.step_pruning": "prune_step_table",
