@@ -82,6 +82,7 @@ from perdure.admin.api.invocations import (
     replay,
     times,
 )
+from perdure.admin.api.invocations.detail import JOINED, follow_joined
 from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
 from perdure.admin.api.operations import actions, batches, jobs, retries, retry_batches, retry_order
@@ -457,7 +458,8 @@ class AdminApplication:
         ):
             return
         id = parse_invocation(match.parameters["id"])
-        row = self._context.gateway.store(partition_key_of(id)).invocations.get(id)
+        shown = follow_joined(self._context, id) if JOINED in match.route.query else id
+        row = self._context.gateway.store(partition_key_of(id)).invocations.get(shown)
         check_invocation(caller, permission, id, row.spec.target if row is not None else None)
 
     async def _stream(self, exchange: Exchange, response: Response, chunks: Chunks) -> None:

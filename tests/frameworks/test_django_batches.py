@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
 
@@ -10,13 +11,15 @@ from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.db import transaction
 from django.test import override_settings
+from django.utils import timezone
 from tests.frameworks import django_app as tasks
 from tests.frameworks.django_handlers import echo, shop
 from tests.frameworks.task_results import finish
 
-from perdure import App, Client, Embedded, TerminalError
+from perdure import App, Client, Embedded, TerminalError, Unique
 from perdure.core.errors import BadRequest
 from perdure.django import aclient, client
+from perdure.django.declarations import ATTRIBUTE, TaskOptions
 from perdure.django.execution import DjangoTask
 from perdure.django.tasks_api import task_backends, task_enqueued
 from perdure.node.ingress import invoke_request
@@ -114,3 +117,12 @@ def test_send_many_is_collected_in_tests() -> None:
     task_backends["default"].clear()
     client.send_many(echo, ["a", "b"])
     assert [each.args for each in client.sent] == [("a",), ("b",)]
+
+
+def test_unique_tasks_in_one_request_share_a_result(verbs, monkeypatch) -> None:
+    monkeypatch.setattr(tasks.add.func, ATTRIBUTE, TaskOptions(unique=Unique()), raising=False)
+    delayed = tasks.add.using(run_after=timezone.now() + timedelta(hours=1))
+    with transaction.atomic():
+        results = [delayed.enqueue(number) for number in range(3)]
+    assert len(verbs) == 1
+    assert [tasks.add.get_result(each.id).args for each in results] == [[0]] * 3

@@ -96,3 +96,12 @@ def test_check_reports_mistakes(fields, fact):
         [message] = run_checks()
     assert message.id == "perdure.E005"
     assert fact in message.msg
+
+
+def test_scheduled_run_joins_a_unique_task(durable):
+    task_options(schedule=timedelta(hours=1), unique="")(pipeline.note_run)
+    durable.run_schedules()
+    result = pipeline.note_run.using(run_after=durable.now + timedelta(hours=3)).enqueue()
+    durable.run_tasks()
+    assert [*durable.client.list(handler=NOTE_RUN.replace(".", "_"))]
+    assert [run.id for run in pipeline.runs] == [result.id]

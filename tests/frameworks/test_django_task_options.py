@@ -12,8 +12,10 @@ from django.utils import timezone
 from msgspec.structs import replace
 from tests.frameworks.django_app import add, add_later, count_tries, fail, read_tenant, task
 
-from perdure import DeadlineExceeded, Pool, Retry, RetryLater, Service
-from perdure.django import arun_task, as_call, declarations, task_options
+from perdure import DeadlineExceeded, Pool, Retry, RetryLater, Service, Unique
+from perdure.core.hashing import idempotent_invocation_id
+from perdure.core.ids import format_invocation_id
+from perdure.django import aclient, arun_task, as_call, client, declarations, task_options
 from perdure.django.backend import _make_entry
 from perdure.django.execution import DjangoTask
 from perdure.django.outbox import DjangoOutbox
@@ -68,7 +70,7 @@ def _reset():
     yield
     for collection in (calls, errors, declarations.named_tasks, declarations.pooled_tasks):
         collection.clear()
-    for each in (sync_account, renamed):
+    for each in (sync_account, renamed, count_down):
         vars(each.func).pop(declarations.ATTRIBUTE, None)
     load_task_services()
 
@@ -280,6 +282,8 @@ def test_tasks_share_a_pool_with_handlers(durable):
         {"tries": 2, "retry": Retry(tries=3)},
         {"name": "a/b"},
         {"deadline": 0},
+        {"unique": True},
+        {"unique": "{account}"},
         {"deadline": 1e12},
         {"pools": "@a @b @c"},
         {"pools": Pool("tasks/mail")},
@@ -288,3 +292,96 @@ def test_tasks_share_a_pool_with_handlers(durable):
 def test_invalid_options_are_rejected(options):
     with pytest.raises((TypeError, ValueError), match=next(iter(options))):
         task_options(**options)(renamed)
+
+
+def later(task):
+    return task.using(run_after=timezone.now() + timedelta(hours=1))
+
+
+def test_unique_task_is_joined_however_it_is_enqueued(durable):
+    task_options(unique="{input:/tenant}")(sync_account)
+    durable.serve(callers, DjangoOutbox)
+    durable.run_tasks()
+    ids = [later(sync_account).enqueue("acme").id]
+    with transaction.atomic():
+        ids += [sync_account.enqueue().id, sync_account.enqueue(tenant="acme").id]
+    entry = _make_entry(sync_account, [], {})
+    durable.start(DjangoOutbox(entry.number).run, entry)
+    ids.append(
+        format_invocation_id(
+            idempotent_invocation_id("DjangoTask", entry.path, "run", entry.number)
+        )
+    )
+    caller = durable.start(call_task, "acme")
+    sync_account.enqueue("other")
+    assert [sync_account.get_result(id).status for id in ids] == ["READY"] * 4
+    assert (caller.result, calls) == ("acme", ["other", "acme"])
+    results = [sync_account.get_result(id) for id in ids]
+    assert [(each.id, each.return_value) for each in results] == [(id, "acme") for id in ids]
+    sync_account.enqueue()
+    assert calls == ["other", "acme", "acme"]
+
+
+def test_unique_task_is_replaced(durable):
+    task_options(unique=Unique(replace=True))(sync_account)
+    results = [later(sync_account).enqueue(tenant) for tenant in "ab"]
+    durable.run_tasks()
+    assert ([refreshed(each).status for each in results], calls) == (
+        ["FAILED", "SUCCESSFUL"],
+        ["b"],
+    )
+
+
+def test_missing_unique_key_fails_before_the_commit():
+    task_options(unique="{input:/tenant}")(sync_account)
+    with transaction.atomic(), pytest.raises(ValueError, match="input:/tenant"):
+        sync_account.enqueue(None)
+
+
+@pytest.mark.parametrize(("key", "status"), [("", "FAILED"), ("{input:/count}", "SUCCESSFUL")])
+def test_task_never_joins_itself(durable, key, status):
+    task_options(unique=key, tries=1)(count_down)
+    result = count_down.enqueue(1)
+    durable.run_tasks()
+    assert refreshed(result).status == status
+    assert all("own unique key" in error.traceback for error in result.errors)
+
+
+@callers.handler
+async def call_tomorrow() -> str:
+    await asyncio.sleep(86400)
+    return f"{await arun_task(add_later, 1, 2)}"
+
+
+@task
+def use_client() -> str:
+    started = client.send(call_tomorrow)
+    started.signal("unused")
+    return started.describe().handler + client.call(call_tomorrow)
+
+
+@task
+async def use_async_client() -> str:
+    started = await aclient.send(call_tomorrow)
+    await started.signal("unused")
+    return (await started.describe()).handler + await aclient.call(call_tomorrow)
+
+
+@pytest.mark.parametrize("is_async_test", [False, True])
+def test_tasks_use_the_clients(durable, durable_async, is_async_test):
+    durable.serve(callers)
+    results = use_client.enqueue(), use_async_client.enqueue()
+    if is_async_test:
+        asyncio.run(durable_async.run_tasks())
+    else:
+        durable.run_tasks()
+    assert [refreshed(each).return_value for each in results] == ["call_tomorrow[3]"] * 2
+
+
+def test_client_manages_schedules_and_reads_steps(durable):
+    durable.serve(callers)
+    client.schedules.create("hourly", "1h", call_task, "acme")
+    durable.advance(hours=1)
+    client.schedules.pause("hourly")
+    assert [each.status for each in client.schedules.list()] == ["paused"]
+    assert [each.name for run in client.list() for each in run.steps()] == ["sync_account"]

@@ -29,6 +29,7 @@ from perdure.core.limits import (
     PAYLOAD_SHOWN_BYTES,
     PAYLOAD_SHOWN_BYTES_MAX,
 )
+from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, Started
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.authenticator import check_permission
@@ -55,6 +56,10 @@ LAST = parameters.number(
     INSPECTION_PAGE_MAX,
     None,
 )
+JOINED = parameters.flag(
+    "joined",
+    "Also accept the ID of a call that has joined another invocation, and return that invocation.",
+)
 PART = parameters.choice(
     "part", "Use `value` to return the raw bytes of the value.", ("entry", "value"), "entry"
 )
@@ -73,15 +78,18 @@ ROUTES = Routes("reading")
     "/perdure/invocations/{id}",
     permission=Permission.LOOK,
     routing=by_invocation,
-    query=(FROM, LIMIT, LAST),
+    query=(FROM, LIMIT, LAST, JOINED),
     errors=(400, 404),
 )
 async def get_invocation(context: Context, request: Request) -> InvocationDetail:
     """Get an invocation with a page of its journal and its latest events."""
     viewer = limited_viewer(request.caller)
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
-    await reader.query_pool(parse_invocation(request.parameters["id"]))
-    target, row = find_invocation(context, request)
+    target = parse_invocation(request.parameters["id"])
+    if request.get(JOINED):
+        target = follow_joined(context, target)
+    await reader.query_pool(target)
+    row = _find_row(context, target)
     session = reader.session(target, row)
     invocation = invocation_json.detail(
         reader.summary(target, row), row, session, shows_progress=reader.shows_progress(row)
@@ -165,10 +173,20 @@ def find_invocation(context: Context, request: Request) -> tuple[InvocationId, I
         NotFound: The invocation doesn't exist.
     """
     target = parse_invocation(request.parameters["id"])
+    return target, _find_row(context, target)
+
+
+def follow_joined(context: Context, call: InvocationId) -> InvocationId:
+    """Returns the ID of the invocation that a call has joined, or else the call's own ID."""
+    store = context.gateway.store(partition_key_of(call))
+    return call if store.invocations.get(call) is not None else find_joined(store, call) or call
+
+
+def _find_row(context: Context, target: InvocationId) -> Invocation:
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {format_invocation_id(target)}")
-    return target, row
+    return row
 
 
 def _journal_length(row: Invocation) -> int:

@@ -6,6 +6,7 @@ transaction commits, and a retried request can't start the task twice.
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -32,13 +33,14 @@ from perdure.django.commits import (
     find_transactions,
     has_raw_transaction,
 )
-from perdure.django.declarations import name_of
+from perdure.django.declarations import name_of, options_of
 from perdure.django.execution import (
     DjangoTask,
     Enqueued,
     backend_of,
     make_result,
     read_clock,
+    running_task,
     seconds_until,
     separate_queue_of,
     service_of,
@@ -56,6 +58,7 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
+from perdure.django.unique_tasks import fill_unique
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
@@ -344,7 +347,7 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
         durable.run(*as_call(welcome, "ada@example.com"))
 
     Unlike ``run_task`` and ``Durable.run_tasks``, such a call ignores the task's priority,
-    ``run_after`` and deadline, and doesn't fill in the templates of its pools.
+    ``run_after``, deadline and unique key, and doesn't fill in the templates of its pools.
 
     Args:
         task: A function decorated with Django's ``@task``.
@@ -392,7 +395,27 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
     )
     if seconds_until(entry.call.run_after, timezone.now()) * 1000 >= DELAY_MS_MAX:
         raise InvalidTask("run_after must be less than 100 years in the future.")
+    _check_unique_key(task, entry)
     return entry
+
+
+def _check_unique_key(task: Any, entry: outbox.Entry) -> None:
+    """Checks that a task's key can be filled in, and doesn't belong to the task that enqueues it.
+
+    The server can't tell that a client's request comes from the key's holder.
+    """
+    if (declared := options_of(task).unique) is None:
+        return
+    unique = fill_unique(task, declared, entry.call.args, entry.call.kwargs)
+    if (running := running_task.get()) is None or running[0] != entry.path:
+        return
+    with suppress(ValueError):  # the running task was enqueued before it had a key
+        if fill_unique(task, declared, running[1].args, running[1].kwargs) == unique:
+            raise InvalidTask(
+                f"{entry.path} can't enqueue a task with its own unique key, because that would "
+                f"{'cancel' if unique.replace else 'join'} the running task. Raise RetryLater to "
+                "run it again, or add an argument that differs to the key."
+            )
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:

@@ -11,10 +11,12 @@ import msgspec
 
 from perdure.core.limits import DELAY_MS_MAX, STOP_GRACE_MS
 from perdure.django.task_pools import NO_POOLS, TaskPools, declare_pools
+from perdure.django.unique_tasks import declare_unique
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.pools import Pool
 from perdure.sdk.api.schedules import Schedule
 from perdure.sdk.api.steps import StepOptions
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 
@@ -35,6 +37,7 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
     name: str | None = None
     deadline: Duration | None = None
     pools: TaskPools = NO_POOLS
+    unique: Unique | None = None
 
 
 _DEFAULTS = TaskOptions()
@@ -57,6 +60,7 @@ def task_options(
     name: str | None = None,
     deadline: Duration | None = None,
     pools: str | Pool | Sequence[str | Pool] = (),
+    unique: Unique | str | None = None,
 ) -> Callable[[T], T]:
     """Decorator that gives a Django task a schedule, a retry policy, a name or limits.
 
@@ -88,6 +92,8 @@ def task_options(
             before it is cancelled. Unlimited by default.
         pools: Up to two pools whose limits apply in addition to the queue's, as for a handler.
             ``{input:/tenant}`` stands for the task's ``tenant`` argument. Empty by default.
+        unique: Allows only one unfinished task per key, given as a ``Unique`` or a template such as
+            ``"{input:/account}"``. Off by default.
     """
     make_options(HandlerOptions, {"deadline": deadline, "pools": pools})  # validates them
     options = TaskOptions(
@@ -98,14 +104,10 @@ def task_options(
         retry=retry,
         name=name,
         deadline=deadline,
+        unique=None if unique is None else declare_unique(unique),
     )
     _check(options)
-
-    def decorate(target: T) -> T:
-        _declare(getattr(target, "func", target), options, schedule, pools)
-        return target
-
-    return decorate
+    return lambda target: _declare(target, options, schedule, pools)
 
 
 def options_of(task: Any) -> TaskOptions:
@@ -145,11 +147,12 @@ def _check(options: TaskOptions) -> None:
 
 
 def _declare(
-    function: Any,
+    target: T,
     options: TaskOptions,
     schedule: Schedule | Duration | str | None,
     pools: str | Pool | Sequence[str | Pool],
-) -> None:
+) -> T:
+    function: Any = getattr(target, "func", target)
     path = f"{function.__module__}.{function.__qualname__}"
     if hasattr(function, ATTRIBUTE):
         raise TypeError(f"{path} has two @task_options decorators. Combine them into one")
@@ -162,6 +165,7 @@ def _declare(
     if schedule is not None:
         scheduled_tasks[path] = schedule
     setattr(function, ATTRIBUTE, options)
+    return target
 
 
 def _check_owner(name: str, path: str) -> None:

@@ -39,6 +39,7 @@ from perdure.django.tasks_api import (
     task_finished,
     task_started,
 )
+from perdure.django.unique_tasks import fill_unique
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.inputs import wait_for_new_code
@@ -79,6 +80,8 @@ _REPORT_STEP = "task_finished"
 _USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
 # The attempts that may have started, which a cancelled handler can't learn from the task's step.
 _started_attempts: ContextVar[list[int]] = ContextVar("started_attempts")
+running_task: "ContextVar[tuple[str, Enqueued] | None]" = ContextVar("running_task", default=None)
+"""The name and the call of the task that the current step is running."""
 
 
 class Enqueued(msgspec.Struct, frozen=True, kw_only=True):
@@ -366,9 +369,12 @@ def call_options(name: str, call: Enqueued) -> dict[str, Any]:
     options = options_of(task)
     if pointers := options.pools.pointers:
         headers |= make_pool_headers(task, pointers, call.args, call.kwargs)
-    if options.deadline is None:
-        return {"headers": headers}
-    return {"headers": headers, "deadline": to_seconds("deadline", options.deadline)}
+    keywords: dict[str, Any] = {"headers": headers}
+    if options.deadline is not None:
+        keywords["deadline"] = to_seconds("deadline", options.deadline)
+    if options.unique is not None:
+        keywords["unique"] = fill_unique(task, options.unique, call.args, call.kwargs)
+    return keywords
 
 
 def seconds_until(moment: datetime | None, now: datetime) -> float:
@@ -457,6 +463,7 @@ async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
 def _begin(path: str, id: str, call: Enqueued) -> Any:
     """Notes that an attempt is starting, and returns its ``TaskResult``."""
     attempt = current_step()
+    running_task.set((path, call))
     _started_attempts.get([]).append(attempt.attempt)
     attempt.raise_if_cancelled()  # the handler may have just concluded that it never started
     return _make_running_result(path, id, call, attempt.attempt)

@@ -35,12 +35,17 @@ class Stored(NamedTuple):
 
 
 def fetch(admin: SyncClient, id: str) -> Stored | None:
-    """Fetches an invocation's details and input. Returns None if the ID is unknown."""
-    path = f"/perdure/invocations/{quote(str(id), safe='')}"
-    details = _get(admin, f"{path}?limit=1")
-    if details is None:
+    """Fetches an invocation's details and input. Returns None if the ID is unknown.
+
+    For a task that has joined another because of its unique key, this fetches the other task.
+    """
+    content = _get(admin, f"/perdure/invocations/{quote(str(id), safe='')}?limit=1&joined=true")
+    if content is None:
         return None
-    return Stored(msgspec.json.decode(details), _get(admin, f"{path}/journal/0?part=value"))
+    details = msgspec.json.decode(content)
+    return Stored(
+        details, _get(admin, f"/perdure/invocations/{details['id']}/journal/0?part=value")
+    )
 
 
 def decode(content: bytes, kind: type[T], payloads: Payloads | None = None) -> T:
@@ -123,7 +128,7 @@ def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
 def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> None:
     last: Outcome | TaskFailed
     try:
-        output = ingress.request("GET", f"/restate/invocation/{result.id}/output", b"", {})
+        output = ingress.request("GET", f"/restate/invocation/{details['id']}/output", b"", {})
     except TaskFailed as error:
         last = error
         result.errors.append(

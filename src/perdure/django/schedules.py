@@ -10,10 +10,8 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import timedelta
 from importlib import import_module
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import msgspec
 from django.apps import apps
@@ -38,9 +36,11 @@ from perdure.django.json_values import to_json_value
 from perdure.django.lookup import find_task
 from perdure.django.task_calls import call_task
 from perdure.django.tasks_api import Task
+from perdure.django.unique_tasks import fill_unique
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import Handler
-from perdure.sdk.api.schedules import DEFAULT_ZONE, Schedule, schedule_text
+from perdure.sdk.api.schedule_shorthands import to_schedule
+from perdure.sdk.api.schedules import DEFAULT_ZONE, schedule_text
 from perdure.sdk.api.steps import step
 
 # Imported by name and only for system checks, because it belongs to a higher layer.
@@ -140,7 +140,9 @@ def _read_entry(fields: Any) -> Entry:
             f"{entry.task} can't be called with its arguments ({error}). Set 'args' or 'kwargs' "
             "in the backend's 'schedules' option"
         ) from error
-    schedule = _to_schedule(entry.schedule)
+    if (unique := options_of(task).unique) is not None:
+        fill_unique(task, unique, entry.args, entry.kwargs)  # raises if a value is missing
+    schedule = to_schedule(entry.schedule)
     if schedule.key is not None or schedule.input is not UNSET:
         raise TypeError("a task's Schedule can't have a `key` or an `input`")
     if schedule.zone is DEFAULT_ZONE:
@@ -148,29 +150,6 @@ def _read_entry(fields: Any) -> Entry:
     schedule = replace(schedule, key=options_of(task).name or entry.task)
     schedule_text(schedule)  # validates its durations
     return replace(entry, schedule=schedule)
-
-
-def _to_schedule(value: object) -> Schedule:
-    """Parses a schedule, accepting the same shorthands as a handler's ``schedule`` option."""
-    if isinstance(value, Schedule):
-        return value
-    if isinstance(value, timedelta | int | float) and not isinstance(value, bool):
-        return Schedule(every=value)
-    if not isinstance(value, str):
-        raise TypeError(f"expected a cron expression, an interval or a Schedule, not {value!r}")
-    times, _, zone = value.strip().rpartition(" ")
-    if not _is_zone(zone):
-        times, zone = value.strip(), DEFAULT_ZONE
-    is_cron = "*" in times or times.startswith("@") or len(times.split()) >= 5
-    return Schedule(cron=times, zone=zone) if is_cron else Schedule(every=times, zone=zone)
-
-
-def _is_zone(word: str) -> bool:
-    try:
-        ZoneInfo(word)
-    except (LookupError, OSError, ValueError):
-        return re.match(r"[A-Za-z]+/[A-Za-z]", word) is not None  # a misspelled zone
-    return True
 
 
 def _make_handler(name: str, entry: Entry) -> Handler[..., Any]:

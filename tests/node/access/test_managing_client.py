@@ -9,6 +9,8 @@ from tests.node.access.conftest import KEYS, bearer
 
 from perdure import AccessRefused, SyncClient, TerminalError
 from perdure.admin.api.operations.batches import acting_viewer
+from perdure.core.hashing import idempotent_invocation_id
+from perdure.core.ids import format_invocation_id
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Grant, Permission, Role
 
@@ -58,6 +60,26 @@ def test_unique_key_is_found_only_by_those_who_may_call(closed_node: RunningNode
                 look_up(limited, key)
     with connect(closed_node, "operator") as operator:
         assert operator.list(labels={"suite": "unique"}).kill().done == 2
+
+
+@pytest.mark.slow
+def test_joined_call_leads_only_to_a_visible_invocation(closed_node: RunningNode) -> None:
+    def follow(client: SyncClient, key: str) -> str:
+        id = format_invocation_id(idempotent_invocation_id("Keyed", key, "hold", "second"))
+        return json.loads(client.request("GET", f"/perdure/invocations/{id}?joined=true", b"", {}))[
+            "key"
+        ]
+
+    headers = {**bearer("admin"), "x-perdure-unique": "join:k", "x-perdure-labels": "suite=joined"}
+    for key in ("eu-joined", "us-joined"):
+        for call in ("first", "second"):
+            closed_node.send(f"/Keyed/{key}/hold/send", **headers, **{"idempotency-key": call})
+    with SyncClient(closed_node.admin_url, token=KEYS["limited"]) as limited:
+        assert follow(limited, "eu-joined") == "eu-joined"
+        with pytest.raises(TerminalError, match="no invocation"):
+            follow(limited, "us-joined")
+    with connect(closed_node, "operator") as operator:
+        assert operator.list(labels={"suite": "joined"}).kill().done == 2
 
 
 def test_bulk_signal_needs_both_rights_for_an_invocation() -> None:
