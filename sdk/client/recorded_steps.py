@@ -83,7 +83,7 @@ class StepReader:
             first = await self._fetch_page(0, INSPECTION_PAGE_MAX)
             try:
                 steps = await self._read_run(first)
-            except Exception:
+            except Exception:  # bulkhead: a value from another run can fail in any way
                 if await self._is_current(first):
                     raise
             else:

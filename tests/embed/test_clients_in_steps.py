@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from perdure import Retry, Service, StepFailed, Unreachable, signal, step
+from perdure import Retry, Service, TerminalError, Unreachable, signal, step
 from perdure.sdk.steps.current_step import executing
 from perdure.testing import Durable, Stuck
 
@@ -105,5 +105,5 @@ async def call_impatiently() -> int:
 
 def test_waiting_step_times_out(durable_async):
     application.client = durable_async.client
-    with pytest.raises(StepFailed, match="TimeoutError"):
+    with pytest.raises(TerminalError, match="TimeoutError"):
         asyncio.run(application.client.call(run_step, "call_impatiently"))
