@@ -112,8 +112,9 @@ class Outbox(OutboxCall):
             session.add(order)
             outbox.send(session, confirm, order.number)
 
-    Each ``send`` inserts a row, which the server reads through a subscription to the table. An
-    outbox holds no connections, so you can share one between threads and event loops.
+    Each ``send`` inserts a row, which the server reads through a subscription to the table. For its
+    arguments, see ``OutboxCall.send``. An outbox holds no connections, so you can share one between
+    threads and event loops.
 
     Args:
         table: The name of the table, optionally as ``schema.table``. Defaults to

@@ -9,11 +9,20 @@ from django.conf import settings
 from django.db import connection, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import override_settings
+from tests.frameworks import django_app
 from tests.frameworks.django_app import add
 from tests.frameworks.django_handlers import Log, Review, collect, echo, shop
 from tests.postgres.database import Database
 
-from perdure import AesGcmCodec, App, Cancelled, Embedded, Service, TerminalError
+from perdure import (
+    AesGcmCodec,
+    App,
+    Cancelled,
+    Embedded,
+    Service,
+    TerminalError,
+    create_outbox_table,
+)
 from perdure.django import aclient, client
 from perdure.django.message_outbox import HANDLER, DjangoMessage, find_delay
 from perdure.django.messages import lane_of, parse_change
@@ -24,15 +33,17 @@ from perdure.django.outbox_watch import OutboxWatch
 pytestmark = pytest.mark.slow
 
 CODEC = AesGcmCodec({"key": os.urandom(32)})
-_TABLE = f"""create table {TABLE} (
-    id bigint generated always as identity primary key, handler text not null, key text,
-    input json, headers json, created_at timestamptz not null default clock_timestamp()
-)"""
+tenants = Service("ClientTenants", elsewhere=True)
 unserved = Service("ClientUnserved", elsewhere=True)
 
 
 @unserved.handler
 async def missing() -> None: ...
+
+
+@tenants.handler
+async def read_tenant() -> str:
+    return django_app.tenant.get()
 
 
 def with_options(**options):
@@ -43,7 +54,7 @@ def with_options(**options):
 
 @pytest.fixture(scope="module", autouse=True)
 def server():
-    app = App(DjangoMessage, shop, Log, Review, codec=CODEC)
+    app = App(DjangoMessage, shop, tenants, Log, Review, codec=CODEC)
     engine = Embedded(None, app, ingress="127.0.0.1:0", admin="127.0.0.1:0")
     codec = f"{__name__}.CODEC"
     with engine, with_options(url=engine.ingress_url, admin_url=engine.admin_url, codec=codec):
@@ -62,7 +73,7 @@ def postgres(server, request):
         "USER": "test",
     }
     with database.connect() as db:
-        db.execute(_TABLE)
+        create_outbox_table(db)
     outbox = Outbox(
         admin_url=server.admin_url,
         token=None,
@@ -145,6 +156,15 @@ def test_rejected_message_is_a_failed_invocation():
     errors = sorted(each.error for each in failed)
     assert "the send to ClientUnserved/missing" in errors[0]
     assert "the signal 'item'" in errors[1]
+
+
+@pytest.mark.usefixtures("outbox")
+def test_handler_sees_the_context_of_the_send(tenant):
+    with transaction.atomic("orders"):
+        tenant.set("acme")
+        started = client.send(read_tenant)
+        tenant.set("later")
+    assert started.result() == "acme"
 
 
 def test_clients_cannot_forge_a_message():

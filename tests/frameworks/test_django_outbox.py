@@ -24,7 +24,8 @@ KILLS = 100
 FOLLOW = f"""
 import django, sys, time
 django.setup()
-from {PROJECT}.tasks import confirm
+from {PROJECT}.tasks import confirm, tenant
+tenant.set("acme")
 for found in [confirm.get_result(sys.argv[1]), *(confirm.enqueue(-1) for _ in range(5))]:
     while not found.is_finished:
         found.refresh()
@@ -102,7 +103,7 @@ def test_each_committed_task_runs_once_though_its_process_is_killed(project: Pro
         )
         assert server.poll() is None
         followed = project.run("-c", FOLLOW, last)
-        assert followed == f"SUCCESSFUL {KILLS}\n" + "SUCCESSFUL -1\n" * 5
+        assert followed == f"SUCCESSFUL {KILLS} for public\n" + "SUCCESSFUL -1 for acme\n" * 5
     finally:
         server.send_signal(signal.SIGINT)
         output, _ = server.communicate(timeout=60)

@@ -145,7 +145,7 @@ def test_server_reads_past_delayed_and_duplicate_sends(servers):
     properties = {"host": server.address, "user": "test", "dbname": "postgres"}
     subscription = {
         "source": f"postgres://main/{table}",
-        "sink": "service://OutboxMail/introduce",
+        "sink": "service://*/*",
         "options": {"perdure.pending.max": "1"},
     }
     engine = Embedded(None, App(app.mail), ingress="127.0.0.1:0", admin="127.0.0.1:0")
