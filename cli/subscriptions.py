@@ -1,8 +1,11 @@
 """``perdure subscriptions``: manages subscriptions to Kafka topics and PostgreSQL outboxes."""
 
+from http import HTTPStatus
+
 import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
+from perdure.cli.errors import AdminApiError
 from perdure.cli.options import (
     CliContext,
     CommandGroup,
@@ -208,14 +211,22 @@ def remove(context: CliContext, subscription: str, force: bool) -> None:
     """
     query = {"force": "true"} if force else None
     context.client.request("DELETE", path_to("/subscriptions", subscription), query=query)
-    message = f"Removed {subscription}."
-    remaining = rows_of(context.client.get("/subscriptions"), "subscriptions")
-    if any(row.get("id") == subscription for row in remaining):
-        message = (
-            f"Stopped {subscription}. It will be removed once it has deleted the rows that it "
-            "delivered. If the database no longer exists, use --force."
-        )
-    context.emit({"removed": subscription}, lambda: print_message(message))
+    context.emit(
+        {"removed": subscription}, lambda: print_message(_describe_removal(context, subscription))
+    )
+
+
+def _describe_removal(context: CliContext, subscription: str) -> str:
+    try:
+        context.client.get(path_to("/subscriptions", subscription))
+    except AdminApiError as error:
+        if error.status == HTTPStatus.NOT_FOUND:
+            return f"Removed {subscription}."
+        return f"Stopped {subscription}, but couldn't confirm its removal: {error.message}"
+    return (
+        f"Stopped {subscription}. It will be removed once it has deleted the rows that it "
+        "delivered. If the database no longer exists, use --force."
+    )
 
 
 def _change(

@@ -7,7 +7,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
-from perdure.core.hashing import key_partition_key, source_record_uuid
+from perdure.core.hashing import hash_parts, key_partition_key, source_record_uuid
 from perdure.core.ids import make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB
 from perdure.engine.commands.commands import Invoke
@@ -16,7 +16,7 @@ from perdure.engine.sources import sample_sink
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Source, SourceKind, Target
 from perdure.engine.tables.ruleset import Subscription
-from perdure.engine.tables.sources import ParkedRecord, partition_key_of_source
+from perdure.engine.tables.sources import ParkedRecord
 from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.node.registry import unique
 from perdure.node.registry.call_options import OPTION_HEADERS
@@ -81,7 +81,9 @@ class RecordCalls:
         # The seek version is part of the ID, so that records replayed after a seek run again.
         self._series = f"{subscription.created}.{subscription.seek_version}"
         self._source = Source(SourceKind.SUBSCRIPTION, target=id)
-        self._partition_key = partition_key_of_source(id, source_partition)
+        # Keyless calls run in the partition that reads them, which saves a message. A whole table's
+        # handlers are spread out instead, because each ``handler_part`` has its own hash.
+        self._partition_key = hash_parts(id, source_partition)
 
     def make(self, callee: Callee, record: SourceRecord, era: int | None) -> Invoke:
         """Builds the ``Invoke`` command for a record, with a deterministic invocation ID.
@@ -139,7 +141,6 @@ class RecordCalls:
         else:
             names = (self._id, self._series, self._source_partition, record.id)
             uuid = source_record_uuid(record.created_at_ms, *names)
-            # Keyless calls run in the partition that reads them, which saves a message.
             owner = options.scope or key
             partition_key = self._partition_key if owner is None else key_partition_key(owner)
             if callee.coalescing_rule is not None:

@@ -10,13 +10,15 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from perdure.core.task_set import TaskSet
+from perdure.core.task_set import TaskSet, cancel_and_wait
 from perdure.node.sources.interface import SourceUnavailable
 
 if TYPE_CHECKING:  # an optional dependency, imported lazily
     from psycopg import AsyncConnection, Error
 
 POSTGRES_REQUEST_MS = 10_000
+# How long the database gets to confirm that it has cancelled a query.
+POSTGRES_CANCEL_MS = 2_000
 # Concurrent queries. One table can't use every connection, because it may be locked.
 POSTGRES_QUERIES_MAX = 3
 POSTGRES_QUERIES_PER_TABLE_MAX = 2
@@ -98,23 +100,19 @@ class ConnectionPool:
 
         async with self._table_slots[table], self._slots:
             connection = self._idle.pop() if self._idle else await self._connect()
-            # An interrupted query's connection is closed, or the request to cancel that query
-            # might hit the next one.
-            was_interrupted = False
+            query = asyncio.create_task(_execute(connection, statement, values))
+            is_reusable = False
             try:
-                async with asyncio.timeout(POSTGRES_REQUEST_MS / 1000):
-                    try:
-                        return await _execute(connection, statement, values)
-                    except asyncio.CancelledError:
-                        was_interrupted = True
-                        raise
-            except TimeoutError as error:
-                raise SourceUnavailable("the database query timed out") from error
+                await asyncio.wait((query,), timeout=POSTGRES_REQUEST_MS / 1000)
+                if not query.done():
+                    raise SourceUnavailable("the database query timed out")
+                is_reusable = connection.info.transaction_status == TransactionStatus.IDLE
+                return query.result()
             finally:
-                if was_interrupted or connection.info.transaction_status != TransactionStatus.IDLE:
-                    await connection.close()
-                else:
+                if is_reusable:
                     self._idle.append(connection)
+                else:
+                    await _discard(connection, query)
 
     async def _connect(self) -> "AsyncConnection[Any]":
         from psycopg import AsyncConnection, Error
@@ -164,6 +162,16 @@ class ConnectionPool:
             await self._idle.pop().close()
 
 
+async def _discard(connection: "AsyncConnection[Any]", query: asyncio.Task[Any]) -> None:
+    """Cancels a query and closes its connection, where a late cancellation could hit another."""
+    try:
+        query.cancel()
+        await asyncio.wait((query,), timeout=POSTGRES_CANCEL_MS / 1000)
+    finally:
+        await cancel_and_wait(query)  # psycopg would keep waiting for an unresponsive database
+        await connection.close()
+
+
 async def _execute(
     connection: "AsyncConnection[Any]", statement: str, values: tuple[object, ...]
 ) -> list[tuple[Any, ...]]:
@@ -174,9 +182,6 @@ async def _execute(
         cursor = await connection.execute(statement.encode(), values)
         return await cursor.fetchall() if cursor.description is not None else []
     except Error as error:
-        if isinstance(error.__context__, asyncio.CancelledError):
-            # The query failed while psycopg was cancelling it, but the task must still stop.
-            raise error.__context__ from None
         if isinstance(error, DataError):
             raise UnreadableValue(_text(error)) from error
         kind = MissingTable if isinstance(error, UndefinedTable) else SourceUnavailable

@@ -36,3 +36,11 @@ def test_subscription_to_an_outbox_shows_no_internal_position(
         admin.documents["GET", "/perdure/subscriptions/sub_1"] = (200, document)
         done = terminal.type("subscriptions", "describe", "sub_1", "--admin-url", admin.url)
         assert done.out.splitlines()[-1].split()[:3] == ["0", shown, "2"]
+
+
+def test_unfinished_removal_is_reported(terminal: Terminal, admin: FakeAdminServer) -> None:
+    admin.documents["DELETE", "/subscriptions/sub_1"] = (202, None)
+    for status, message in ((200, "use --force"), (404, "Removed sub_1"), (403, "Stopped sub_1")):
+        admin.documents["GET", "/subscriptions/sub_1"] = (status, {"message": ""})
+        done = terminal.type("subscriptions", "remove", "sub_1", "--yes", "--admin-url", admin.url)
+        assert message in done.err

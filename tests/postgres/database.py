@@ -35,6 +35,7 @@ class Database:
         self._programs = find_programs()
         self._temporary = TemporaryDirectory(prefix="perdure-postgres-")
         self._folder = folder = Path(self._temporary.name)
+        self.log = folder / "log"
         self._user = "postgres" if os.getuid() == 0 else None
         if self._user is not None:
             shutil.chown(folder, self._user)
@@ -48,8 +49,9 @@ class Database:
 
     def start(self) -> None:
         options = f"-c listen_addresses= -c unix_socket_directories={self._folder} -c fsync=off"
-        log = self._folder / "log"
-        self._run("pg_ctl", "start", "-w", "-D", self._folder / "data", "-l", log, "-o", options)
+        self._run(
+            "pg_ctl", "start", "-w", "-D", self._folder / "data", "-l", self.log, "-o", options
+        )
 
     def stop(self) -> None:
         self._run("pg_ctl", "stop", "-w", "-m", "immediate", "-D", self._folder / "data")

@@ -195,6 +195,7 @@ class ClusterLife:
             on_failure=self.supervisor.fail,
             wal_sizes=SIZES,
             open_source=world.work.open_source,
+            rule_source=world.work.rule_source,
             streams_url=lambda: world.streams_url(self),
             loop_cpu_s=float,
         )

@@ -46,6 +46,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.partition.gateway import LocalPartition
+from perdure.node.partition.rule_adoption import RuleSource
 from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
@@ -131,6 +132,7 @@ class SimulatedNode:
     happened: Counter[str] = field(default_factory=Counter[str])
     wall_ms: int = 0
     open_source: OpenSource = open_source
+    rule_source: RuleSource | None = None
 
     def __post_init__(self) -> None:
         self.dice = random.Random(self.seed)
@@ -311,6 +313,7 @@ class NodeLife:
             on_failure=self._on_failure,
             wal_sizes=SIZES,
             open_source=world.open_source,
+            rule_source=world.rule_source,
         )
         self.host = SingleNodeRuntime(identity, ports, RuntimeOptions(slots=4, software="sim"))
         await self.host.open()
