@@ -68,10 +68,13 @@ class OutboxTable:
         self._name = ".".join(f'"{each}"' for each in escaped.split("."))
         # With "handler = ... order by id", the planner may choose the primary key, and scan every
         # row of another handler's backlog. Only the right index can provide this order.
-        self._oldest = (
+        ordered = (
             f"from {self._name} where handler between names.name and names.name "
-            "and id not in (select unnest(%s::bigint[])) order by handler, id limit %s"
+            "and id not in (select unnest(%s::bigint[])) order by handler, id"
         )
+        self._oldest = f"{ordered} limit %s"
+        # If the planner saw a large limit, it would read and sort all of the handler's rows.
+        self._many_oldest = f"{ordered} limit (select %s::bigint)"
 
     async def connect(self) -> None:
         await self._pool.listen()
@@ -102,8 +105,8 @@ class OutboxTable:
             "select id, name from (select id, name, bool_or(name = any(%s::text[])) "
             'over (partition by key::text collate "C" order by id) as is_blocked '
             "from (select id, name, key from unnest(%s::text[]) as names(name), "
-            f"lateral (select id, key {self._oldest}) as oldest order by id limit %s) as merged"
-            ") as marked where not is_blocked order by id limit %s",
+            f"lateral (select id, key {self._many_oldest}) as oldest order by id limit %s"
+            ") as merged) as marked where not is_blocked order by id limit %s",
             (blocked, handlers + blocked, skipped, *limits),
         )
         return [Candidate(*row) for row in rows]
@@ -150,7 +153,7 @@ class OutboxTable:
         """Counts a handler's rows, up to ``POSTGRES_COUNTED_MAX``."""
         rows = await self._query(
             "select count(*) from (values (%s::text)) as names(name), "
-            f"lateral (select {self._oldest}) as oldest",
+            f"lateral (select {self._many_oldest}) as oldest",
             (handler, skipped, POSTGRES_COUNTED_MAX),
         )
         return int(rows[0][0])
@@ -161,7 +164,7 @@ class OutboxTable:
             f"with recursive names(name) as (select min(handler) from {self._name} union all "
             f"select (select min(handler) from {self._name} where handler > names.name) "
             "from names where name is not null) "
-            f"select {_raw('name')}, (select count(*) from (select {self._oldest}) as oldest) "
+            f"select {_raw('name')}, (select count(*) from (select {self._many_oldest}) as r) "
             "from names where name is not null limit %s",
             (skipped, POSTGRES_COUNTED_MAX, POSTGRES_COUNTED_HANDLERS_MAX),
         )
