@@ -93,6 +93,7 @@ check: lint install  ## Run `make lint`, the type checker, and the layout, style
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(BIN)/mypy --config-file tests/mypy_windows.ini
+	$(BIN)/mypy --config-file tests/mypy_tutorial.ini
 	$(PYTEST) --suite check
 
 # Leaves out `ai`, whose frameworks take seconds to import.

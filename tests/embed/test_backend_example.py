@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -10,14 +11,15 @@ from textwrap import indent
 
 import pytest
 from tests.conformance.http_client import HttpClient
-from tests.support.child_process import ChildProcess
+from tests.postgres.database import Database, find_programs
+from tests.support.child_process import ChildProcess, clean_environment
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "examples/python/backend"
 PAGE = ROOT / "docs/python/backend.md"
-_READY = "can be called"
+_READY = {"perdure": "can be called", "uvicorn": "Uvicorn running"}
 
 
 def test_page_shows_the_code_of_the_example() -> None:
@@ -29,73 +31,94 @@ def test_page_shows_the_code_of_the_example() -> None:
 class Shop:
     """The processes that the page starts, with ports of their own."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, database: Database) -> None:
         shutil.copytree(EXAMPLE, folder, dirs_exist_ok=True)
         ingress, admin, web = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.folder, self.web = folder, HttpClient(f"http://{web}")
         self.environment = {
-            "BANK_SECRET": "whsec_c2VjcmV0",
+            "PATH": f"{find_programs()}{os.pathsep}{os.environ['PATH']}",
+            "PGHOST": database.properties["host"],
+            "PGUSER": database.properties["user"],
             "BANK_URL": f"http://{web}/bank",
             "BANK_WEBHOOK": f"http://{ingress}/perdure/webhooks/bank",
             "PERDURE_ADMIN_URL": f"http://{admin}",
             "PERDURE_INGRESS_URL": f"http://{ingress}",
         }
-        addresses = ["--ingress-address", ingress, "--admin-address", admin]
-        self.server = self._process(folder, "perdure", "dev", "purchases.py", *addresses)
-        self.site = self._process(folder, "uvicorn", "web:app", "--port", web.partition(":")[2])
+        self.processes: dict[str, ChildProcess] = {}
+        self._addresses = {
+            "perdure": ["--ingress-address", ingress, "--admin-address", admin],
+            "uvicorn": ["--port", web.partition(":")[2]],
+        }
 
-    def set_up(self) -> None:
-        """Does what the page says, up to the start of both processes."""
-        self._run("database.py")
-        self.start()
-        (create,) = re.findall(r"^perdure (webhooks .*?[^\\])\n", PAGE.read_text(), re.M | re.S)
-        words = re.findall(r"'[^']+'|[^\s\\]+", create)
-        self._run("-m", "perdure", *(word.strip("'") for word in words))
+    def follow_page(self) -> None:
+        script = "".join(re.findall(r"```shell\n(.*?)```", PAGE.read_text(), re.DOTALL))
+        for line in script.replace("\\\n", "").splitlines():
+            match words := shlex.split(line):
+                case ["pip" | "cd", *_]:
+                    pass
+                case ["export", *variables]:
+                    self.environment.update(each.split("=", 1) for each in variables)
+                case ["perdure" as name, "dev", *_] | ["uvicorn" as name, *_]:
+                    command = [sys.executable, "-m", *words, *self._addresses[name]]
+                    log = self.folder / f"{name}.txt"
+                    self.processes[name] = ChildProcess(command, self.environment, log, self.folder)
+                    self.start(name)
+                case ["perdure", *_]:
+                    self._run(sys.executable, "-m", *words)
+                case ["python", *arguments]:
+                    self._run(sys.executable, *arguments)
+                case _:
+                    self._run(*words)
 
-    def start(self) -> None:
-        starts = self.server.log.read_text().count(_READY) if self.server.log.exists() else 0
-        self.server.start()
-        self.site.start()
-        wait_for(lambda: self.server.log.read_text().count(_READY) > starts, what=_READY)
-        wait_for(lambda: is_there(self.web, "/"), what="the web application is up")
+    def start(self, name: str) -> None:
+        process = self.processes[name]
+        process.log.write_text("")
+        process.start()
+        wait_for(
+            lambda: process.check_alive() and _READY[name] in process.log.read_text(),
+            what=f"{name} is ready",
+        )
 
     def kill(self) -> None:
-        self.server.kill()
-        self.site.kill()
+        for process in self.processes.values():
+            process.kill()
 
-    def status(self, order: str) -> str:
-        return str(self.web.get(f"/orders/{order}").json())
-
-    def _process(self, folder: Path, *command: str) -> ChildProcess:
-        log = folder / f"{command[0]}.txt"
-        return ChildProcess([sys.executable, "-m", *command], self.environment, log, folder)
+    def wait_for_status(self, order: str, status: str) -> None:
+        wait_for(lambda: self.web.get(f"/orders/{order}").json() == status, what=status)
 
     def _run(self, *command: str) -> None:
-        environment = {**os.environ, **self.environment}
-        subprocess.run([sys.executable, *command], cwd=self.folder, env=environment, check=True)
+        environment = {**clean_environment(), **self.environment}
+        subprocess.run(command, cwd=self.folder, env=environment, check=True)
 
 
-def is_there(address: HttpClient, path: str) -> bool:
-    try:
-        return address.get(path).status == 200
-    except OSError:
-        return False
+@pytest.fixture
+def shop(tmp_path: Path, request: pytest.FixtureRequest) -> Shop:
+    database = Database()
+    request.addfinalizer(database.remove)
+    shop = Shop(tmp_path, database)
+    request.addfinalizer(shop.kill)
+    return shop
 
 
 @pytest.mark.slow
-def test_order_goes_on_after_everything_was_killed(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
-    try:
-        shop.set_up()
-        assert shop.web.send_json("POST", "/orders/1/approval", True).status == 404
-        order = {"tenant": "acme", "item": "car", "cents": 200_000}
-        assert shop.web.send_json("PUT", "/orders/1", order).status == 202
-        wait_for(lambda: shop.status("1") == "needs approval", what="it needs approval")
-        shop.kill()
-        shop.start()
-        assert shop.web.send_json("POST", "/orders/1/approval", True).status == 200
-        wait_for(lambda: shop.status("1") == "needs payment", what="it needs payment")
-        assert shop.web.request("POST", "/bank/payments/1").json() == "Thank you."
-        wait_for(lambda: shop.status("1") == "paid", what="it is paid")
-    finally:
-        shop.kill()
+def test_orders_continue_after_everything_was_killed(shop: Shop) -> None:
+    shop.follow_page()
+    assert shop.web.send_json("POST", "/orders/1/approval", True).status == 404
+    order = {"tenant": "acme", "item": "car", "cents": 200_000}
+    assert shop.web.send_json("PUT", "/orders/1", order).status == 202
+    assert shop.web.send_json("PUT", "/orders/1", order).status == 409
+    shop.wait_for_status("1", "needs approval")
+
+    shop.processes["perdure"].kill()
+    assert shop.web.send_json("PUT", "/orders/2", {**order, "cents": 990}).status == 202
+    shop.kill()
+    shop.start("uvicorn")
+    shop.start("perdure")
+
+    assert shop.web.send_json("POST", "/orders/1/approval", True).status == 200
+    for id, approval in {"1": ["needs approval"], "2": []}.items():
+        shop.wait_for_status(id, "needs payment")
+        assert shop.web.request("POST", f"/bank/payments/{id}").json() == "Thank you."
+        shop.wait_for_status(id, "paid")
+        events = shop.web.get(f"/orders/{id}/progress").body.decode()
+        assert re.findall(r'"(needs \w+|paid)"', events) == [*approval, "needs payment", "paid"]

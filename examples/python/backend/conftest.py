@@ -9,6 +9,11 @@ from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
 
 
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"
+
+
 @pytest.fixture(autouse=True)
 def database(tmp_path: Path) -> None:
     url = f"sqlite+aiosqlite:///{tmp_path}/shop.db"

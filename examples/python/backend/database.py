@@ -2,15 +2,18 @@
 
 import asyncio
 import os
+from typing import Literal
 
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from perdure import create_step_table
+from perdure import outbox_table, step_table
 
-sessions = async_sessionmaker(
-    create_async_engine(os.environ.get("DATABASE_URL", "sqlite+aiosqlite:///shop.db"))
-)
+Status = Literal["new", "needs approval", "needs payment", "paid", "refused", "expired"]
+
+sessions = async_sessionmaker()
+if url := os.environ.get("DATABASE_URL"):  # tests configure their own database
+    sessions.configure(bind=create_async_engine(url, pool_pre_ping=True))
 
 
 class Base(DeclarativeBase): ...
@@ -24,14 +27,17 @@ class Order(Base):
     tenant: Mapped[str]
     item: Mapped[str]
     cents: Mapped[int]
-    status: Mapped[str]
+    status: Mapped[Status] = mapped_column(default="new")
+
+
+outbox_table(Base.metadata)
+step_table(Base.metadata)
 
 
 async def create_tables() -> None:
     async with sessions.begin() as db:
         connection = await db.connection()
         await connection.run_sync(Base.metadata.create_all)
-    await create_step_table(sessions)
 
 
 if __name__ == "__main__":

@@ -5,18 +5,16 @@ import os
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal
 
 import httpx
-from database import Order, sessions
+from database import Order, Status, sessions
 from sqlalchemy import func, select, update
 from sqlalchemy.ext.asyncio import AsyncSession
 
-from perdure import Service, Workflow, handler, promise, resource, step, stream
+from perdure import Pool, Service, Workflow, handler, promise, resource, step, stream
 
 DAY = timedelta(days=1).total_seconds()
 APPROVAL_CENTS = 100_000
-Status = Literal["new", "needs approval", "needs payment", "paid", "refused", "expired"]
 
 
 @dataclass
@@ -43,11 +41,6 @@ async def bank() -> AsyncIterator[httpx.AsyncClient]:
 
 
 @step(once=sessions)
-async def save(db: AsyncSession, id: str, order: NewOrder) -> None:
-    db.add(Order(id=id, tenant=order.tenant, item=order.item, cents=order.cents, status="new"))
-
-
-@step(once=sessions)
 async def set_status(db: AsyncSession, id: str, status: Status) -> None:
     await db.execute(update(Order).where(Order.id == id).values(status=status))
 
@@ -69,9 +62,8 @@ async def print_invoice(id: str) -> str:
 documents = Service("Documents", private=True)
 
 
-@documents.handler(pools="@documents/{input:/tenant}")
+@documents.handler(pools=Pool("documents/{input:/tenant}", concurrency=2))
 async def write_invoice(tenant: str, order: str) -> str:
-    """Runs in a per-tenant pool, so that a busy tenant doesn't delay the others."""
     return await print_invoice(order)
 
 
@@ -83,7 +75,6 @@ class Purchase(Workflow):
 
     @handler
     async def run(self, order: NewOrder) -> Status:
-        await save(self.key, order)
         try:
             if order.cents >= APPROVAL_CENTS:
                 await self.report("needs approval")
@@ -119,9 +110,9 @@ class Purchase(Workflow):
 async def sum_up() -> dict[str, int]:
     """Returns the cents that each tenant's customers have paid."""
     async with sessions() as db:
-        total = func.sum(Order.cents)
+        total = func.sum(Order.cents).label("total")
         paid = select(Order.tenant, total).where(Order.status == "paid").group_by(Order.tenant)
-        return dict([*await db.execute(paid)])
+        return {row.tenant: row.total for row in await db.execute(paid)}
 
 
 @step

@@ -1,32 +1,39 @@
 """Tests for web.py, whose routes call handlers on an in-memory engine."""
 
-import asyncio
+from collections.abc import AsyncIterator
 
 import httpx
 import pytest
 import web
-from purchases import Purchase, documents
+from database import Order, sessions
 
-from perdure import Embedded
+from perdure.testing import AsyncDurable
+
+pytestmark = pytest.mark.anyio
+
+CAR = {"tenant": "acme", "item": "car", "cents": 2_000_000}
 
 
-def test_a_refused_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def order() -> None:
-        site = httpx.ASGITransport(web.app)
-        async with (
-            Embedded(None, Purchase, documents) as engine,
-            httpx.AsyncClient(transport=site, base_url="http://shop") as browser,
-        ):
-            monkeypatch.setattr(web, "client", engine)
-            document = {"tenant": "acme", "item": "car", "cents": 2_000_000}
-            placed = await browser.put("/orders/1", json=document)
-            repeated = await browser.put("/orders/1", json=document)
-            assert (repeated.status_code, repeated.json()) == (202, placed.json())
-            purchase = engine.invocation(Purchase("1").run, placed.json())
-            async for status in purchase.stream():
-                if status == "needs approval":
-                    await browser.post("/orders/1/approval", json=False)
-            assert await purchase.result() == "refused"
-            assert (await browser.get("/orders/1")).json() == "refused"
+@pytest.fixture
+async def browser(
+    durable_async: AsyncDurable, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[httpx.AsyncClient]:
+    monkeypatch.setattr(web, "client", durable_async.client)
+    site = httpx.ASGITransport(web.app)
+    async with httpx.AsyncClient(transport=site, base_url="http://shop") as client:
+        yield client
 
-    asyncio.run(order())
+
+async def test_refused_order(browser: httpx.AsyncClient, durable_async: AsyncDurable) -> None:
+    await browser.put("/orders/1", json=CAR)
+    await durable_async.advance(days=1)
+    assert (await browser.get("/orders/1")).json() == "needs approval"
+    await browser.post("/orders/1/approval", json=False)
+    assert (await browser.get("/orders/1")).json() == "refused"
+
+
+async def test_rollback_starts_no_purchase(browser: httpx.AsyncClient) -> None:
+    async with sessions.begin() as db:
+        db.add(Order(id="1", **CAR))
+    assert (await browser.put("/orders/1", json=CAR)).status_code == 409
+    assert (await browser.get("/orders/1/progress")).status_code == 404
