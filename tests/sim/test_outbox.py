@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 from tests.node.sources.memory_outbox import MemoryOutbox
+from tests.sim.outbox_sends import Sends
 from tests.simulator.cluster.simulated_cluster import SimulatedCluster
 from tests.simulator.environment.loop import SimLoop, run
 from tests.simulator.seeds import chosen, one_by_one, repeatable
@@ -77,7 +78,7 @@ def _random_uuid(dice: random.Random, created_at_ms: int, *names: str) -> int:
 
 async def _simulate(seed: int, dice: random.Random, loop: SimLoop) -> None:
     cluster, outbox = SimulatedCluster(loop, seed), MemoryOutbox(seed)
-    rules = ChangingRules(cluster, dice)
+    rules, sends = ChangingRules(cluster, dice), Sends(cluster, outbox, seed)
     cluster.work.open_source, cluster.work.rule_source = outbox.open_source, rules
     await cluster.start()
     spreading = asyncio.create_task(rules.spread())
@@ -90,23 +91,28 @@ async def _simulate(seed: int, dice: random.Random, loop: SimLoop) -> None:
             await asyncio.sleep(dice.choice((0.002, 0.05, 0.2)))
             key = dice.choice(("alice", "bob", None))
             keys[outbox.insert("Counter/add" if key else "Worker/go", key)] = key
+        sends.add()
         outbox.locked = {dice.choice(list(outbox.rows))}
         if step % 8 == 7:
             machine = dice.choice(cluster.machines)
             await machine.end("kill")
             await asyncio.sleep(0.5)
             await machine.start()
+    sends.insert_duplicates()
     outbox.failure_rate, outbox.deletion_failure_rate, outbox.locked = 0, 0, set()
     for id in list(rules.ruleset.subscriptions):
         await rules.change(partial(edits.start_removal, id=id))
     await rules.subscribe(ALL_HANDLERS)
 
     def completed() -> list[int]:
-        return [int.from_bytes(id[8:14]) for id in cluster.work.ledger.outputs]
+        sent = sends.started()
+        return [int.from_bytes(id[8:14]) for id in cluster.work.ledger.outputs if id not in sent]
 
     await cluster.until(lambda: list(outbox.rows) == [unregistered], "the rows are deleted")
     await cluster.until(lambda: set(completed()) == keys.keys(), "every row has run")
+    await cluster.until(sends.have_run, "every send has run")
     await asyncio.sleep(2)
+    sends.check()
     assert sorted(completed()) == list(keys)
     by_key = defaultdict(list)
     for number in completed():

@@ -23,9 +23,11 @@ class MemoryOutbox:
         self.failure_rate = self.deletion_failure_rate = 0.0
         self.readers: list[asyncio.Event] = []
 
-    def insert(self, handler: str, key: str | None = None, input: str = "[]") -> int:
+    def insert(
+        self, handler: str, key: str | None = None, input: str = "[]", headers: str = ""
+    ) -> int:
         id = self.last_id = self.last_id + 1
-        self.rows[id] = handler, Row(id, 1_000, key, input, f'{{"offset": "{id}"}}')
+        self.rows[id] = handler, Row(id, 1_000, key, input, headers or f'{{"offset": "{id}"}}')
         for news in self.readers:
             news.set()
         return id

@@ -57,6 +57,8 @@ class Ledger:
     executions: Counter[tuple[bytes, str]] = field(default_factory=Counter[tuple[bytes, str]])
     known: dict[tuple[bytes, str], int] = field(default_factory=dict[tuple[bytes, str], int])
     outputs: dict[bytes, bytes] = field(default_factory=dict[bytes, bytes])
+    # When each invocation first started, and its headers.
+    starts: dict[bytes, tuple[int, dict[str, str]]] = field(default_factory=dict)
     awakeables: dict[tuple[InvocationId, int], bool] = field(
         default_factory=dict[tuple[InvocationId, int], bool]
     )
@@ -309,7 +311,9 @@ class Attempt:
         if kind != MessageType.INPUT_COMMAND:
             raise Broken("a journal starts with its input")
         self._next_command = 1
-        body = pb.InputCommandMessage.FromString(payload).value.content
+        input = pb.InputCommandMessage.FromString(payload)
+        body, headers = input.value.content, {each.key: each.value for each in input.headers}
+        self._ledger.starts.setdefault(self.id, (self._service.clock.now_ms(), headers))
         if self._handler in ("Counter/add", "Flow/run"):
             return self._add()
         return self._run_program(json.loads(body))
