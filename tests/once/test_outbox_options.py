@@ -10,6 +10,7 @@ import sqlalchemy as sa
 from opentelemetry import trace
 from tests.once import outbox_app as app
 from tests.once.outbox_app import OutboxSignup, OutboxStock, confirm, received
+from tests.sdk import connected_processes as processes
 from tests.support.polling import wait_for
 
 from perdure import (
@@ -17,12 +18,27 @@ from perdure import (
     App,
     Embedded,
     Outbox,
+    Service,
     SyncClient,
     create_outbox_table,
     outbox_table,
 )
 
 outbox = Outbox()
+MACHINES = """
+import os
+from perdure import Service
+
+machines = Service("OutboxMachines")
+
+@machines.handler
+async def where() -> str:
+    return os.environ["PERDURE_HOSTNAME"]
+"""
+
+
+@Service("OutboxMachines", elsewhere=True).handler
+async def where() -> str: ...
 
 
 @pytest.fixture
@@ -76,6 +92,15 @@ def test_keys_are_shared_with_the_ingress(durable, db, key, scope):
     durable.client.using(**options).send(confirm, 3)
     durable.advance(hours=2)
     assert received == [1]
+
+
+@pytest.mark.parametrize(("scope", "expected"), [(None, [1, 2]), ("acme", [1])])
+def test_idempotency_key_with_different_unique_keys(durable, db, scope, expected):
+    for order in 1, 2:
+        outbox.using(idempotency_key="k", unique=str(order), scope=scope).send(db, confirm, order)
+    db.commit()
+    durable.advance()
+    assert sorted(received) == expected
 
 
 def test_limit_key_and_priority(durable, db):
@@ -165,4 +190,29 @@ def test_server_reads_past_delayed_and_duplicate_sends(servers):
             [last] = wait_for(lambda: [*client.list(labels={"is": "last"})])
             assert last.result()["tenant"] == "acme"
             wait_for(lambda: len([*client.list(status="scheduled")]) == 2)
+    server.query(f"drop table {table}")
+
+
+@pytest.mark.slow
+def test_row_waits_for_its_host(servers, tmp_path):
+    server, table = servers["postgres"], "sent_to_hosts"
+    create_outbox_table(db := server.admin, table=table)
+    with db.transaction():
+        for host in "two", "one":
+            Outbox(table=table).using(host=host, labels={"for": host}).send(db, where)
+    (program := tmp_path / "machines.py").write_text(MACHINES)
+    properties = {"host": server.address, "user": "test", "dbname": "postgres"}
+    subscription = {"source": f"postgres://main/{table}", "sink": "service://*/*"}
+    with (
+        processes.server(tmp_path / "data") as node,
+        SyncClient(node.ingress_url, admin_url=node.admin_url) as client,
+        processes.worker_on_host(program, node, "one"),
+    ):
+        node.admin("PUT", "perdure/databases/main", {"properties": properties})
+        node.admin("POST", "subscriptions", subscription)
+        [prompt] = wait_for(lambda: [*client.list(labels={"for": "one"})])
+        [late] = wait_for(lambda: [*client.list(labels={"for": "two"})])
+        assert prompt.result() == "one"
+        with processes.worker_on_host(program, node, "two"):
+            assert late.result() == "two"
     server.query(f"drop table {table}")
