@@ -1,14 +1,26 @@
 """The async client, for calling handlers from web applications, scripts and tests."""
 
 import asyncio
+import inspect
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext
+from copy import copy
 from datetime import UTC, datetime
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, Unpack
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Self,
+    TypeAlias,
+    TypeVar,
+    Unpack,
+    cast,
+)
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -64,6 +76,7 @@ CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
 P = ParamSpec("P")
 R = TypeVar("R")
 A = TypeVar("A")
+F = TypeVar("F", bound=Callable[..., Any])
 if TYPE_CHECKING:
     BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
@@ -201,7 +214,8 @@ class Client:
 
             await client.using(idempotency_key="order-17", delay=60).send(buy, "tea", "4242")
 
-        You can keep the returned object and make any number of calls with it.
+        You can keep the returned object and make any number of calls with it. Each call reads the
+        current values of the propagated context variables.
 
         Args:
             idempotency_key: Calls with the same key share one invocation and its result. Defaults
@@ -221,7 +235,7 @@ class Client:
             host: The host that must run the invocation. The call waits until a worker connects from
                 that host. By default, any worker can be used.
         """
-        found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
+        found = dict(headers or {})
         if labels or deadline is not None or unique is not None:
             given = {
                 name: value for name, value in (labels or {}).items() if value not in (None, "")
@@ -675,8 +689,28 @@ class Client:
             return await request(self)
 
 
+def captures_context(method: F) -> F:
+    """Makes an async ``ClientCall`` method read the propagated context as soon as it is called.
+
+    Its coroutine may run later, under ``gather``, or on a loop that has another context.
+    """
+
+    @wraps(method)
+    def start(self: "ClientCall", /, *args: Any, **kwargs: Any) -> Any:
+        return method(self._with_context() if propagated else self, *args, **kwargs)
+
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(start)
+    else:
+        vars(start)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return cast("F", start)
+
+
 class ClientCall:
     """Makes calls with the options that were passed to ``Client.using``."""
+
+    # True once the headers include the propagated context, which must not be read again.
+    _has_context = False
 
     def __init__(
         self,
@@ -692,6 +726,7 @@ class ClientCall:
         self._delay = delay
         self._idempotency_key = idempotency_key
 
+    @captures_context
     async def call(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
@@ -709,6 +744,7 @@ class ClientCall:
         found: R = codec.decode(payloads.decode(content) if content else content)
         return found
 
+    @captures_context
     async def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Started[R]:
@@ -718,6 +754,7 @@ class ClientCall:
         started.__dict__["origin"] = self._client, codec
         return started
 
+    @captures_context
     async def send_many(
         self,
         handler: "BulkHandler[A, R]",
@@ -733,6 +770,14 @@ class ClientCall:
         for started in handles:
             started.__dict__["origin"] = origin
         return handles
+
+    def _with_context(self) -> Self:
+        """Returns these options bound to the current context, unless they are already bound."""
+        if self._has_context:
+            return self
+        bound = copy(self)
+        bound._headers, bound._has_context = add_context(self._headers, is_limited=True), True
+        return bound
 
     async def _request(
         self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool

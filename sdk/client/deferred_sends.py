@@ -53,7 +53,7 @@ async def record_send(
         raise ValueError(f"{handler!r} is private, so only other handlers can call it")
     recorder = _Recorder(codec=call._client.payloads)
     key = call._idempotency_key or automatic_key
-    undelayed = ClientCall(recorder, key, call._headers, 0, call._scope)
+    undelayed = ClientCall(recorder, key, call._with_context()._headers, 0, call._scope)
     await undelayed._request(target, args, kwargs, is_send=True)
     return recorder.recorded
 

@@ -128,8 +128,6 @@ class SyncClient:
         host: str | None = None,
     ) -> "SyncCall":
         """Applies options to a call. See ``Client.using``."""
-        if tracing.API in sys.modules:  # the runner's loop may not see the caller's trace context
-            headers = tracing.add_current(headers or {})
         options = self._client.using(
             idempotency_key=idempotency_key,
             headers=headers,
@@ -242,14 +240,14 @@ class SyncCall:
     ) -> R:
         """Calls a handler and returns its result. See ``Client.call``."""
         with awaiting_invocation():  # the runner's context may belong to an earlier step
-            found: R = self._runner.run(self._options.call(handler, *args, **kwargs))
+            found: R = self._runner.run(self._with_trace().call(handler, *args, **kwargs))
         return found
 
     def send(
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> SyncStarted[R]:
         """Starts a handler without waiting for its result. See ``Client.send``."""
-        started = self._runner.run(self._options.send(handler, *args, **kwargs))
+        started = self._runner.run(self._with_trace().send(handler, *args, **kwargs))
         return bind_started(started, self._runner)
 
     def send_many(
@@ -261,8 +259,16 @@ class SyncCall:
         has_loop = not isinstance(self._runner, InlineRunner)
         if has_loop and not isinstance(inputs, str | bytes | Mapping):
             inputs = [*cast("Iterable[A]", inputs)]  # a lazy query mustn't run on the event loop
-        handles = self._runner.run(self._options.send_many(handler, inputs))
+        handles = self._runner.run(self._with_trace().send_many(handler, inputs))
         return [bind_started(started, self._runner) for started in handles]
+
+    def _with_trace(self) -> ClientCall:
+        """Returns the options with the caller's trace context, which the runner may not see."""
+        if tracing.API not in sys.modules:
+            return self._options
+        traced = copy(self._options)
+        traced._headers = tracing.add_current(traced._headers)
+        return traced
 
 
 class _BlockingClient(Client):

@@ -47,6 +47,11 @@ async def run_step(name: str) -> str:
 
 
 @steps.handler
+async def read_tenant(number: int) -> str | None:
+    return tasks.tenant.get(None)
+
+
+@steps.handler
 async def misuse() -> str:
     with pytest.raises(OutsideStep):
         client.send(echo, "a")
@@ -83,6 +88,29 @@ def test_messages_are_collected_in_order_on_commit():
         ("cancel", None, (), {}),
     ]
     assert {each.id for each in client.sent} == {started.id}
+
+
+@pytest.mark.parametrize("value", ["acme", None])
+def test_kept_options_use_the_context_of_the_send(engine, tenant, value):
+    tenant.set("stale")
+    kept, kept_async = client.using(), aclient.using()
+
+    async def send_later():
+        sends = kept_async.send(read_tenant, 1), kept_async.send_many(read_tenant, [2, 3])
+        tenant.set("at the await")
+        for send in sends:
+            await send
+
+    tenant.set(value)
+    kept.call(read_tenant, 1)
+    async_to_sync(kept_async.call)(read_tenant, 1)
+    kept.send_many(read_tenant, [2, 3])
+    with transaction.atomic():
+        kept.send(read_tenant, 1)
+        kept.send_many(read_tenant, [2, 3])
+        async_to_sync(send_later)()
+        tenant.set("at the commit")
+    assert [run.result() for run in engine.client.list(handler=read_tenant)] == [value] * 10
 
 
 def test_nothing_reaches_a_server_during_tests():

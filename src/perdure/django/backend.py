@@ -62,7 +62,7 @@ from perdure.django.unique_tasks import fill_unique
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
-from perdure.sdk.runtime.propagation import add_context, make_context, propagated
+from perdure.sdk.runtime.propagation import add_context, propagated
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.steps.once.django import (
     MESSAGE_PREFIX,
@@ -303,9 +303,10 @@ class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django h
         """Returns a ``SyncCall`` configured for the task, and the handler to send the task to."""
         options = entry.options_at(timezone.now())
         options["headers"] |= entry.context
-        using = partial(self._connect(self._url).using, **options)
+        call = self._connect(self._url).using(**options)
         # Use the context variables captured at `enqueue`, not their values at the commit.
-        return make_context({}).run(using) if propagated else using(), entry.handler
+        call._options._has_context = True
+        return call, entry.handler
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
         """Looks up a task that is still in the outbox table, or is being forwarded to its queue.

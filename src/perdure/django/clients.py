@@ -7,7 +7,7 @@ changes here.
 
 import asyncio
 from collections.abc import Callable, Mapping
-from copy import deepcopy
+from copy import copy, deepcopy
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -24,7 +24,7 @@ from perdure.django.payloads import find_payloads
 from perdure.django.servers import ClientBackend, connect_async, find_backend, is_remote
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client import redirection
-from perdure.sdk.client.async_client import Client, ClientCall
+from perdure.sdk.client.async_client import Client, ClientCall, captures_context
 from perdure.sdk.client.bulk_sends import list_sends
 from perdure.sdk.client.deferred_sends import Accepted, find_due_time, record_send
 from perdure.sdk.client.started import Handle, Started, Status
@@ -241,6 +241,7 @@ class _BlockingClient(DjangoClient):
 class _Call(ClientCall):
     _client: DjangoClient
 
+    @captures_context
     async def send(self, handler: Any, *args: Any, **kwargs: Any) -> Started[Any]:
         client, declared = self._client, target_of(handler)[0]
         backend = client._find_backend()
@@ -255,6 +256,7 @@ class _Call(ClientCall):
         started.__dict__["origin"] = client, declared.signature.result
         return cast("Started[Any]", started)
 
+    @captures_context
     async def send_many(self, handler: Any, inputs: Any) -> list[Started[Any]]:
         client = self._client
         backend = client._find_backend()
@@ -262,18 +264,19 @@ class _Call(ClientCall):
         is_immediate = is_remote(backend) and not backend.has_outbox
         if is_immediate and not await client._run(partial(is_in_transaction, backend)):
             return await super().send_many(handler, inputs)
-        return [
-            await _Call(client, key, self._headers, self._delay, self._scope).send(handler, *args)
-            for key, args in list_sends(handler, inputs, self._idempotency_key)
-        ]
+        single, handles = copy(self), []
+        for key, args in list_sends(handler, inputs, self._idempotency_key):
+            single._idempotency_key = key
+            handles.append(await single.send(handler, *args))
+        return handles
 
 
 class _SyncCall(SyncCall):
     def send(self, handler: Any, *args: Any, **kwargs: Any) -> Any:
-        return self._bind(self._runner.run(self._options.send(handler, *args, **kwargs)))
+        return self._bind(self._runner.run(self._with_trace().send(handler, *args, **kwargs)))
 
     def send_many(self, handler: Any, inputs: Any) -> list[Any]:
-        return [*map(self._bind, self._runner.run(self._options.send_many(handler, inputs)))]
+        return [*map(self._bind, self._runner.run(self._with_trace().send_many(handler, inputs)))]
 
     def _bind(self, started: Any) -> Any:
         is_identified = isinstance(started, Started)

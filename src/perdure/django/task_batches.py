@@ -29,7 +29,7 @@ def send_tasks(
     groups, errors = [[*group] for _, group in groupby(entries, _options_of)], list[TerminalError]()
     for group in groups:
         call, handler = prepare(group[0])
-        bulk = BulkSend(call._options, handler)
+        bulk = BulkSend(call._with_trace(), handler)
         try:
             InlineRunner().run(bulk.run((each.number, (each.call,)) for each in group))
         except TerminalError as error:

@@ -46,6 +46,11 @@ async def child() -> str:
 
 
 @shop.handler
+async def item(number: int) -> str:
+    return tenant.get()
+
+
+@shop.handler
 async def parent() -> list[str]:
     await asyncio.sleep(3600)
     found = [tenant.get(), await child(), await child.send().result()]
@@ -110,6 +115,48 @@ def test_value_of_the_worker_never_reaches_a_handler(durable):
     assert (without.result, with_value.result) == ("nobody", "acme")
 
 
+def check_kept_options(client):
+    tenant.set("stale")
+    kept, pinned = client.using(), client.using(headers={HEADER.upper(): "pinned"})
+    for value in ("acme", None):
+        tenant.set(value)
+        sent = [kept.send(child), *kept.send_many(item, [1, 2])]
+        assert {kept.call(child), *(each.result() for each in sent)} == {value or "nobody"}
+        assert pinned.call(child) == "pinned"
+
+
+async def check_kept_async_options(client):
+    tenant.set("stale")
+    kept = client.using()
+    for value in ("acme", None):
+        tenant.set(value)
+        requests = kept.call(child), kept.send(child), kept.send_many(item, [1, 2])
+        tenant.set("too late")
+        result, one, many = await asyncio.gather(*requests)
+        assert {result, *[await each.result() for each in (one, *many)]} == {value or "nobody"}
+
+
+def test_kept_options_read_the_value_at_each_call(durable):
+    durable.serve(shop)
+    check_kept_options(durable.client)
+
+
+def test_kept_async_options_read_the_value_at_each_call(durable_async):
+    durable_async.serve(shop)
+    asyncio.run(check_kept_async_options(durable_async.client))
+
+
+def test_kept_schedules_read_the_value_at_each_call(durable):
+    durable.serve(shop)
+    tenant.set("stale")
+    schedules = durable.client.schedules
+    for value in ("acme", None):
+        tenant.set(value)
+        schedules.create(str(value), 3600, child)
+    durable.advance(minutes=90)
+    assert {run.result() for run in durable.client.list(handler=child)} == {"acme", "nobody"}
+
+
 @pytest.mark.slow
 def test_clients_send_the_value_of_their_caller():
     engine = Embedded(None, shop, ingress="127.0.0.1:0")
@@ -117,6 +164,7 @@ def test_clients_send_the_value_of_their_caller():
     async def call(value: str) -> str:
         tenant.set(value)
         async with Client(engine.ingress_url) as client:
+            await asyncio.create_task(check_kept_async_options(client))
             return await client.call(child)
 
     async def call_both() -> list[str]:
@@ -129,6 +177,7 @@ def test_clients_send_the_value_of_their_caller():
                 for value in ("é", "", None):
                     tenant.set(value)
                     assert client.call(child) == ("nobody" if value is None else value)
+                check_kept_options(client)
             tenant.set("é")
             assert plain.send(headers).result()[HEADER] == "%C3%A9"
         assert asyncio.run(call_both()) == ["a", "b"]
@@ -173,11 +222,12 @@ def test_recorded_call_with_a_large_value_replays(durable, monkeypatch):
     assert started.result == 10_000
 
 
-def test_clients_refuse_bad_values():
+def test_clients_refuse_bad_values(durable):
+    durable.serve(shop)
     for value, error in ((7, TypeError), ("é" * 400, ValueError)):
         tenant.set(value)
         with pytest.raises(error, match="Tenant_id"):
-            Client().using()
+            durable.client.send(child)
 
 
 def test_names_must_be_valid_and_unique():

@@ -147,9 +147,11 @@ def test_calls_belong_to_the_trace_of_their_program(proxy: Proxy) -> None:
     with SyncClient(f"http://127.0.0.1:{proxy.server_port}") as client:
         client.call(count)
         with trace.use_span(trace.NonRecordingSpan(parent)):
+            kept = client.using()
             client.call(count)
             client.using(headers={"Traceparent": "own"}).call(count)
-    assert proxy.traces == [None, [f"00-{0xABC:032x}-{0xDEF:016x}-01"], ["own"]]
+        kept.call(count)
+    assert proxy.traces == [None, [f"00-{0xABC:032x}-{0xDEF:016x}-01"], ["own"], None]
 
 
 def test_delay_of_a_call_is_refused() -> None:
