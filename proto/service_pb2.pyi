@@ -247,12 +247,14 @@ class ProposeRunCompletionMessage(_message.Message):
     def __init__(self, result_completion_id: _Optional[int] = ..., value: _Optional[bytes] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
 
 class AwaitingOnMessage(_message.Message):
-    __slots__ = ("awaiting_on", "executing_side_effects")
+    __slots__ = ("awaiting_on", "executing_side_effects", "seen_notifications")
     AWAITING_ON_FIELD_NUMBER: _ClassVar[int]
     EXECUTING_SIDE_EFFECTS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_NOTIFICATIONS_FIELD_NUMBER: _ClassVar[int]
     awaiting_on: Future
     executing_side_effects: bool
-    def __init__(self, awaiting_on: _Optional[_Union[Future, _Mapping]] = ..., executing_side_effects: _Optional[bool] = ...) -> None: ...
+    seen_notifications: int
+    def __init__(self, awaiting_on: _Optional[_Union[Future, _Mapping]] = ..., executing_side_effects: _Optional[bool] = ..., seen_notifications: _Optional[int] = ...) -> None: ...
 
 class ProposeRunCompletionAckMessage(_message.Message):
     __slots__ = ("completion_id",)

@@ -1,6 +1,7 @@
 """The protocol extension that tells the SDK what an invocation awaited when it last suspended.
 
 Waiting for a signal leaves no journal entry, so a journal doesn't show how far its handler got.
+Other waits that the server has recorded, such as one at a pause, are described as suspensions too.
 """
 
 import msgspec

@@ -206,6 +206,13 @@ class Requeue(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=False):
     failures: int
 
 
+class NoteWait(msgspec.Struct, frozen=True, array_like=True, tag=24, gc=False):
+    """Records a wait like ``Suspend``, but lets the attempt continue."""
+
+    awaiting: Future
+    delivered: int
+
+
 Effect = (
     Append
     | CompleteRun
@@ -229,4 +236,5 @@ Effect = (
     | Requeue
     | NoteSaga
     | LeavePools
+    | NoteWait
 )

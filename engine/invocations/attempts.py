@@ -6,12 +6,13 @@ Effects arrive in batches. Each batch is one log record, and its effects are app
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
 from perdure.core.labels import merge_labels
-from perdure.core.limits import WATCHED_RESULTS_MAX
+from perdure.core.limits import EVENT_AWAITED_MAX, WATCHED_RESULTS_MAX
 from perdure.engine import hooks
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NoOutput, Recorded, Stale
 from perdure.engine.commands.apply_version import (
     CONNECTED_HANDLERS,
+    RECORDED_WAITS,
     RESULTS_HAVE_TYPES,
     RETRY_FACTS,
     RUNS,
@@ -32,6 +33,7 @@ from perdure.engine.commands.effects import (
     HoldBack,
     LeavePools,
     NoteSaga,
+    NoteWait,
     PauseAttempt,
     RecordAttempt,
     RecordRetry,
@@ -45,7 +47,7 @@ from perdure.engine.commands.effects import (
 )
 from perdure.engine.invocations import incomplete_sagas, notifications
 from perdure.engine.invocations.attempt_history import record_in_history
-from perdure.engine.invocations.await_tree import evaluate, sample
+from perdure.engine.invocations.await_tree import evaluate, node_count, sample
 from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
@@ -79,6 +81,7 @@ from perdure.engine.tables.invocations import (
     Status,
     Success,
     Suspended,
+    Wait,
 )
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.keys import index_suffix
@@ -125,7 +128,9 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
             continue
         match effect:
             case AttemptFailed():
-                journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+                _note_failure(journal, effect)
+            case Yield() if not row.is_pausing:
+                _note_failure(journal, effect)
             case RecordAttempt() | RecordRetry():
                 record_in_history(context, command.id, journal, effect)
             case ReportSteps():
@@ -142,17 +147,31 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 request_permit(context, command.id, row.spec, effect.pool)
             case NoteSaga():
                 add_saga_handler(context.store, row.spec.target.handler_name())
+            case NoteWait():
+                _note_wait(context, command.id, journal, effect)
             case Attempted():
                 _note_attempts(context, command.id, row, effect)
-            case Yield() if not row.is_pausing:
-                if effect.event is not None:
-                    journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
             case _:
                 recorded = Recorded(tuple(indices), tuple(completions), journal.length, False)
                 return _terminate(context, command, row, journal, effect, recorded)
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _note_failure(journal: JournalWriter, effect: AttemptFailed | Yield | Fail) -> None:
+    if effect.event is not None:
+        journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+
+
+def _note_wait(
+    context: ApplyContext, target: InvocationId, journal: JournalWriter, effect: NoteWait | Suspend
+) -> None:
+    """Records a wait unless it is already over, for the code of a later deploy."""
+    lookup = notification_lookup(context.store, target, effect.delivered)
+    if (pending_tree := evaluate(effect.awaiting, lookup)) is not None:
+        is_small = node_count(pending_tree) <= EVENT_AWAITED_MAX
+        journal.last_wait = Wait(journal.length, pending_tree if is_small else None)
 
 
 def _note_attempts(
@@ -248,8 +267,7 @@ def _terminate(
 def _fail(
     context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: Fail
 ) -> None:
-    if effect.event is not None:
-        journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+    _note_failure(journal, effect)
     outcome = InvocationOutcome.CANCELLED if effect.is_cancellation else InvocationOutcome.FAILED
     if effect.is_cancellation and effect.failure == DEADLINE_EXCEEDED and not journal.cancellation:
         # The leader noticed the missed deadline before the timer fired.
@@ -267,6 +285,8 @@ def _suspend(
 ) -> None:
     spec = row.spec
     if row.is_pausing:
+        if context.store.apply_version >= RECORDED_WAITS:
+            _note_wait(context, target, journal, effect)
         set_paused(context, target, spec, journal, None)
         return
     journal.modified_at_ms = context.now_ms
@@ -283,6 +303,7 @@ def _suspend(
     if attempt is not None and is_recorded:
         deployment_id = attempt.pin.deployment_id
     journal.add_event(EventKind.SUSPENDED, None, pending_tree, deployment_id)
+    journal.last_wait = None
     on_failure = False
     if context.store.apply_version >= SAMPLED_AWAITS:
         pending_tree, on_failure = sample(pending_tree, WATCHED_RESULTS_MAX)

@@ -77,6 +77,7 @@ class JournalWriter:
         "command_count",
         "has_attempt_history",
         "host",
+        "last_wait",
         "length",
         "modified_at_ms",
         "pin",
@@ -96,6 +97,7 @@ class JournalWriter:
         self._has_attachers = progress.has_attachers
         self.steps = progress.steps
         self.host = progress.host
+        self.last_wait = progress.last_wait
         self.cancellation = progress.cancellation
         self._code_move = progress.code_move
         self.has_attempt_history = progress.has_attempt_history
@@ -180,6 +182,7 @@ class JournalWriter:
             self.has_attempt_history,
             self._last_accepted_command,
             self.saga_flag,
+            self.last_wait,
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:

@@ -356,6 +356,14 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_requested: bool
 
 
+class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a handler was waiting for when its journal had ``journal_length`` entries."""
+
+    journal_length: int
+    # None if the tree is too large to store.
+    awaiting: Future | None
+
+
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state that changes as an invocation runs, such as the length of its journal."""
 
@@ -381,6 +389,8 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # An operator has allowed the commands up to this number to be replayed with any arguments.
     last_accepted_command: int = 0
     saga_flag: SagaFlag | None = None
+    # The latest known wait, unless that is a suspension, which is stored as an event.
+    last_wait: Wait | None = None
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):

@@ -40,6 +40,7 @@ from perdure.engine.commands.effects import (
     CompleteRun,
     Effect,
     NoteSaga,
+    NoteWait,
     ReportSteps,
     SetLabels,
 )
@@ -87,6 +88,7 @@ _CALL_INVOCATION_ID_COMPLETION = int(MessageType.CALL_INVOCATION_ID_COMPLETION)
 _PROPOSE_RUN_COMPLETION = int(MessageType.PROPOSE_RUN_COMPLETION)
 _AWAITING_ON = int(MessageType.AWAITING_ON)
 _SHORT_BYTES = 64
+_NOTED_WAIT_BYTES_MAX = 1024  # a huge wait would otherwise be logged again after each result
 _FIRST_VERSION_WITH_FUTURES = 7
 
 # Protobuf tags of a run's result, in the service's proposal and in the journal's notification.
@@ -162,6 +164,7 @@ Event = (
     | ReceivedPublication
     | UnreadSignal
     | NoteSaga
+    | NoteWait
 )
 
 
@@ -491,7 +494,7 @@ class Attempt:
                 flags.append(frame.flags & REQUESTED_ACK != 0)
                 return None
             if type_code == _AWAITING_ON and self.version >= _FIRST_VERSION_WITH_FUTURES:
-                self._on_awaiting(payload)
+                self._on_awaiting(payload, received)
                 return None
             if type_code == MessageType.END:
                 return Completed()
@@ -572,11 +575,16 @@ class Attempt:
             raise CommandPrecondition(str(error)) from error
         return labels
 
-    def _on_awaiting(self, payload: bytes) -> None:
+    def _on_awaiting(self, payload: bytes, received: Received) -> None:
         parse = _parse_short_awaiting_on if len(payload) <= _SHORT_BYTES else _parse_awaiting_on
-        self._awaiting_on, has_steps = parse(payload)
+        self._awaiting_on, has_steps, seen = parse(payload)
         self.has_reported_wait = not has_steps
         self.is_waiting = not self._runs_open
+        # Without a command, nothing would show after a crash that this attempt ever ran.
+        is_unrecorded = seen == self._notifications_sent and not (self.has_commands or has_steps)
+        if is_unrecorded and self.capabilities.waits and len(payload) <= _NOTED_WAIT_BYTES_MAX:
+            assert self.awaiting_on is not None, "it was reported"
+            received.events.append(NoteWait(self.awaiting_on, self.cursor))
 
     def _parse_suspension(self, payload: bytes) -> Suspended:
         message = pb.SuspensionMessage.FromString(payload)
@@ -703,19 +711,20 @@ def _read_run_result(payload: bytes) -> CompleteRun:
     return CompleteRun(completion_id, notification.SerializeToString(), failed)
 
 
-def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool]:
+def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool, int | None]:
     """Parses an ``AwaitingOn`` message.
 
-    Returns the awaited future, and whether a step is running. Simple futures are left in protobuf
-    form, because most are never inspected. The ``Attempt.awaiting_on`` property converts them on
-    demand.
+    Returns the awaited future, whether a step is running, and ``seen_notifications`` if present.
+    Simple futures are left in protobuf form, because most are never inspected. The
+    ``Attempt.awaiting_on`` property converts them on demand.
     """
     report = pb.AwaitingOnMessage.FromString(payload)
     message = report.awaiting_on
+    seen = report.seen_notifications if report.HasField("seen_notifications") else None
     is_flat = not message.nested_futures and message.combinator_type in _COMBINATORS
     if is_flat and (message.waiting_completions or message.waiting_signals):
-        return message, report.executing_side_effects
-    return _parse_future(message, "AwaitingOn"), report.executing_side_effects
+        return message, report.executing_side_effects, seen
+    return _parse_future(message, "AwaitingOn"), report.executing_side_effects, seen
 
 
 _parse_short_awaiting_on = lru_cache(maxsize=1024)(_parse_awaiting_on)

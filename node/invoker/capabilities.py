@@ -28,6 +28,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     labels: bool = False
     # The Start message describes the last suspension.
     suspensions: bool = False
+    # The server can record a wait without a suspension.
+    waits: bool = False
     # Calls may name a host.
     hosts: bool = False
     # The attempt may put its shared pools on hold.
@@ -55,6 +57,7 @@ def capabilities_of(
         runs=version >= versions.RUNS,
         labels=is_perdure_sdk,
         suspensions=is_perdure_sdk,
+        waits=version >= versions.RECORDED_WAITS,
         hosts=version >= versions.HOST_QUEUES,
         pool_holds=apply_version >= versions.POOL_HOLDS,
         retry_permits=version >= versions.RATE_LIMITED_RETRIES,

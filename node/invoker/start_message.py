@@ -136,8 +136,8 @@ def _add_extensions(
         start.supports_hosts = capabilities.hosts
         if row.spec.deadline_ms and _will_expire(store, id, row):
             start.deadline_ms = row.spec.deadline_ms
-    if row.progress.event_count and capabilities.suspensions:
-        add_last_suspension(start, store, id, row.progress.event_count)
+    if (row.progress.event_count or row.progress.last_wait) and capabilities.suspensions:
+        add_last_suspension(start, store, id, row.progress)
     if row.progress.last_accepted_command:
         start.last_accepted_command = row.progress.last_accepted_command
     if row.spec.unique:

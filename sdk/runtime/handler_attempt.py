@@ -392,6 +392,8 @@ class HandlerAttempt:
         if not self._has_reported_wait and self.journal.version >= 7:
             self._has_reported_wait = True
             awaited = wire.data(1, self.find_condition().encode())
+            if self.signals.awaited and not self.journal.is_before_wake_up:
+                awaited += encode_seen_notifications(self)  # so that the server can record it
             has_steps = wire.number(2, 1) if self.steps.are_running else b""
             self.journal.send(MessageType.AWAITING_ON, awaited + has_steps)
         # A running step prevents the suspension, and its result restarts these checks.

@@ -1,7 +1,7 @@
 """Requests of operators in each status of an invocation, and their effects."""
 
 import pytest
-from tests.engine.engine_harness import EngineHarness, invoked, tree
+from tests.engine.engine_harness import EngineHarness, invoked, tree, upgraded
 from tests.engine.entries import (
     OTHER,
     call,
@@ -287,6 +287,24 @@ def test_pause_waits_for_attempt() -> None:
     assert events_of(harness, invocation) == [(EventKind.PAUSED, None)]
     assert invoked(harness) == []
     harness.check()
+
+
+def test_pause_records_no_wait_before_version_9() -> None:
+    harness = upgraded(version=8)
+    harness.suspend(invocation := pausing(harness), "approved")
+    assert harness.started(invocation).progress.last_wait is None
+
+
+def test_pause_records_the_wait_until_the_next_suspension() -> None:
+    harness = upgraded()
+    invocation = pausing(harness)
+    harness.suspend(invocation, "approved")
+    wait = harness.started(invocation).progress.last_wait
+    assert (wait.journal_length, wait.awaiting.names) == (1, ("approved",))
+    harness.operate(Resume, invocation)
+    assert harness.started(invocation).progress.last_wait == wait
+    harness.suspend(invocation, "packed")
+    assert harness.started(invocation).progress.last_wait is None
 
 
 def test_failed_attempt_completes_requested_pause() -> None:

@@ -19,7 +19,7 @@ from perdure.core.limits import (
 from perdure.engine.commands.actions import Recorded
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.commands.commands import Effects, encode_command
-from perdure.engine.commands.effects import Append, CompleteRun, Effect
+from perdure.engine.commands.effects import Append, CompleteRun, Effect, NoteWait
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import HandlerKind, Pin
 from perdure.engine.tables.journal import Entry
@@ -182,6 +182,24 @@ def test_too_deep_future_pauses_the_invocation() -> None:
     assert error_code_of(terminal) == "RT0025"
     assert isinstance(terminal, Failed)
     assert terminal.behavior is Behavior.PAUSE
+
+
+@pytest.mark.parametrize(
+    ("seen", "apply_version", "has_commands", "is_noted"),
+    [(1, 9, False, True), (0, 9, False, False), (1, 8, False, False), (1, 9, True, False)],
+    ids=["noted", "outdated", "old version", "after a command"],
+)
+def test_wait_of_an_attempt_without_commands_is_noted(
+    seen: int, apply_version: int, has_commands: bool, is_noted: bool
+) -> None:
+    protocol = attempt(7)
+    protocol.capabilities = capabilities_of(True, apply_version)
+    protocol.has_commands = has_commands
+    protocol.send(Entry(T.SIGNAL_NOTIFICATION, b"", 0))
+    awaited = pb.Future(waiting_signals=[17])
+    payload = pb.AwaitingOnMessage(awaiting_on=awaited, seen_notifications=seen).SerializeToString()
+    events = protocol.on_bytes(encode_frame(T.AWAITING_ON, payload), NoCalls()).events
+    assert events == [NoteWait(Future(0, (), (17,)), 1)] * is_noted
 
 
 def test_awaiting_on_needs_version_7() -> None:
