@@ -12,6 +12,9 @@ import msgspec
 
 from perdure.embed.check.interfaces import Document, find_serving
 from perdure.embed.check.server_check import Coverage
+from perdure.sdk.api.definitions import Definition
+from perdure.sdk.api.guard_names import walk_with_helpers
+from perdure.sdk.api.inputs import declared_by
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.guard_advice import GuardAdvice, find_guards
@@ -78,19 +81,24 @@ def find_running_code(
 
 def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[DefinitionAdvice]:
     services = checker.app.services.values()
-    for handler in (each for service in services for each in service.handlers.values()):
-        if not handler.previous_definitions:
-            continue
-        target = f"{handler.service_name}/{handler.name}"
+    handlers = {
+        f"{each.service_name}/{each.name}": each
+        for service in services
+        for each in service.handlers.values()
+        if each.previous_definitions
+    }
+    callers = _find_callers(checker, handlers)
+    for target, handler in handlers.items():
         for definition in (handler, *handler.previous_definitions):
             name, is_current = definition.function.__name__, definition is handler
             uses = checker.definitions[target, definition.definition_name]
             users = [f"{n:,} {unit}{'' if n == 1 else 's'}" for unit, n in uses.items()]
             subject = "the current definition" if is_current else name
+            reason = f"{callers[definition]} may call it" if definition in callers else obstacle
             if users or is_current:
                 verdict = f"{' and '.join(users) or 'no invocations'} on {subject}"
-            elif obstacle:
-                verdict = f"no invocations on {name}, but keep it for now, because {obstacle}"
+            elif reason:
+                verdict = f"no invocations on {name}, but keep it for now, because {reason}"
             else:
                 verdict = f"{name} can be deleted"
             yield DefinitionAdvice(
@@ -99,6 +107,29 @@ def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[Definiti
                 is_current=is_current,
                 invocations=uses["invocation"],
                 schedules=uses["schedule"],
-                can_go=not (users or is_current or obstacle),
+                can_go=not (users or is_current or reason),
                 text=f"{target}: {verdict}.",
             )
+
+
+def _find_callers(checker: Checker, handlers: dict[str, Definition]) -> dict[Definition, str]:
+    """Maps each previous signature that may yet be called to the name of a possible caller.
+
+    Such calls lie beyond the end of the journals, so this searches the code for the handler's name.
+    """
+    needed = [
+        each
+        for target, handler in handlers.items()
+        for each in handler.previous_definitions
+        if checker.definitions[target, each.definition_name]
+    ]
+    callers = dict[Definition, str]()
+    for caller in needed:
+        codes = (code for code, _ in walk_with_helpers(caller.function))
+        names = {name for code in codes for name in code.co_names + code.co_freevars}
+        for handler in (each for each in handlers.values() if each.function.__name__ in names):
+            for callee in handler.previous_definitions:
+                if callee not in needed and declared_by(callee) != declared_by(handler):
+                    callers[callee] = caller.definition_name
+                    needed.append(callee)
+    return callers

@@ -247,18 +247,18 @@ class CallOptions(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Calls the handler. Await the returned ``Call`` to get the result."""
-        attempt, request = self._request(args, kwargs)
+        attempt, request, called, reader = self._request(args, kwargs)
         if self._delay:
             raise TypeError(
                 "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
             )
         self._check_other(attempt)
         if attempt.observer is not None:
-            attempt.observer.on_call("call", self._handler, self._key, args, kwargs)
+            attempt.observer.on_call("call", called, self._key, args, kwargs)
         journal = attempt.journal
         id_completion, completion = journal.next_completion(), journal.next_completion()
         made: Call[R] = Call(attempt, id_completion, completion)
-        read = partial(read_declared, made, self._handler, self._handler.signature.result)
+        read = partial(read_declared, made, reader, reader.signature.result)
         if attempt.payloads.codec is not None:
             read = partial(read, payloads=payloads_of(self._handler, attempt.payloads))
         attempt.expect_into(made, read)
@@ -277,11 +277,11 @@ class CallOptions(Generic[P, R]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for its result. See ``Handler.send``."""
-        attempt, request = self._request(args, kwargs)
+        attempt, request, called, reader = self._request(args, kwargs)
         if attempt.observer is not None:
-            attempt.observer.on_call("send", self._handler, self._key, args, kwargs)
+            attempt.observer.on_call("send", called, self._key, args, kwargs)
         with attempt.loop.hidden():  # building a schema for the first time may run user code
-            request = request._replace(headers={**request.headers, **sender_headers(self._handler)})
+            request = request._replace(headers={**request.headers, **sender_headers(called)})
         due_ms = 0
         if isinstance(self._delay, datetime):
             due_ms = max(round(self._delay.timestamp() * 1000), attempt.clock.now_ms())
@@ -290,7 +290,7 @@ class CallOptions(Generic[P, R]):
         completion = attempt.journal.next_completion()
         identity = attempt.expect(completion, lambda found: found.content.decode())
         payloads = payloads_of(self._handler, attempt.payloads)
-        sent: Sent[R] = Sent(attempt, identity, self._handler.signature.result, payloads)
+        sent: Sent[R] = Sent(attempt, identity, reader.signature.result, payloads)
         command = commands.send(request, id_completion=completion, due_ms=due_ms)
         if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
@@ -305,7 +305,8 @@ class CallOptions(Generic[P, R]):
 
     def _request(
         self, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[HandlerAttempt, commands.Request]:
+    ) -> "tuple[HandlerAttempt, commands.Request, Handler[..., Any], Handler[..., Any]]":
+        """Builds the request. Also returns the definitions that encode and read its input."""
         handler = self._handler
         if not is_in_handler():
             name, code = f"{handler.service_name}.{handler.name}", self._format_reference()
@@ -321,8 +322,11 @@ class CallOptions(Generic[P, R]):
             _refuse_host(attempt)
         if self._headers and not attempt.start.capabilities.supports_labels and attempt.runs_steps:
             warn_of_call_options(handler, self._headers)
-        argument, headers = handler.signature.encode(args, kwargs), self._headers
-        argument = restore_set_order(attempt, argument, handler.signature.decode)
+        definitions = handler._definitions
+        called = definitions.choose_for_call(args, kwargs) if definitions else handler
+        argument, headers = called.signature.encode(args, kwargs), self._headers
+        argument = restore_set_order(attempt, argument, called.signature.decode)
+        reader = definitions.find_reader(attempt, called, argument) if definitions else handler
         if attempt.payloads.codec is not None:
             argument, headers = encode_input(handler, attempt.payloads, argument, headers)
         request = commands.Request(
@@ -334,7 +338,7 @@ class CallOptions(Generic[P, R]):
             self._idempotency_key,
             *self._limits,
         )
-        return attempt, request
+        return attempt, request, called, reader
 
     def _check_other(self, attempt: HandlerAttempt) -> None:
         """Raises ``RuntimeError`` on a call between exclusive handlers of the same object.

@@ -27,8 +27,8 @@ from perdure.sdk.api.guard_names import find_guard_names, walk_code
 from perdure.sdk.api.inputs import UnreadableInput, declared_by, read_input
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.runtime.trials import Misfit, run_trial
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current_if_any
+from perdure.sdk.runtime.trials import TrialResult, has_unknown_wait, run_trial
 from perdure.sdk.serialization.signature import read_signature
 from perdure.sdk.serialization.wrappers import as_function
 
@@ -81,11 +81,31 @@ class Definitions:
 
         An unchanged body passes its own arguments, but it may have been edited to pass new ones.
         """
-        for definition in (running, self._current):
-            with suppress(TypeError, TerminalError):
-                definition.signature.decode(definition.signature.encode(args, kwargs))
-                return definition
-        return running
+        candidates = (running, self._current)
+        return next((each for each in candidates if _accepts(each, args, kwargs)), running)
+
+    def choose_for_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Definition:
+        """Returns the definition whose signature a call of this handler was written for.
+
+        Only previous definitions may use a previous signature. Anywhere else, it is a mistake.
+        """
+        caller = current_if_any()
+        if caller is None or caller.definition in (None, caller.handler):
+            return self._current
+        candidates = []
+        for definition in self.all:
+            with suppress(TypeError):
+                definition.signature.signature.bind(*args, **kwargs)
+                candidates.append(definition)
+        with caller.loop.hidden():  # validators and default factories must not affect the journal
+            accepting = (each for each in candidates if _accepts(each, args, kwargs))
+            return next(accepting, candidates[0] if candidates else self._current)
+
+    def find_reader(self, caller: HandlerAttempt, called: Definition, payload: bytes) -> Definition:
+        """Returns the definition that will run a call of ``called``, and so produce its result."""
+        newer = self.all[: self.all.index(called)]
+        with caller.loop.hidden():
+            return next((each for each in newer if _can_read(each, payload)), called)
 
     def _list_older(self, definition: Definition) -> str:
         return "\n".join(self.labels[each] for each in self.all[self.all.index(definition) + 1 :])
@@ -102,23 +122,26 @@ class Definitions:
         Even that one may be incompatible. The attempt then fails with that definition's error.
         """
         superseded = _read_last_command(attempt).get(SUPERSEDED_FIELD, b"").decode().split()
-        best, old_branches = self._current, set[str]()
-        least: Misfit | None = None
+        chosen = self._current
+        best: TrialResult | None = None
         for definition in self.all:
+            is_superseded = self.labels.get(definition) in superseded
+            may_be_waiting = has_unknown_wait(attempt) and not is_superseded
             # If an edit has moved a guard into the invocation's past, its False is mistaken. An
             # older definition that has the same guard, but doesn't answer False, reveals this.
+            old_branches = best.old_branches if best is not None else set()
             doubtful = old_branches and old_branches & self._guard_names[definition]
-            if least is not None and not any(least) and not doubtful:
+            if best is not None and not (any(best.misfit) or doubtful or may_be_waiting):
                 continue
             try:
                 definition._read_input(attempt)
             except (TerminalError, UnreadableInput):
                 continue
-            misfit, taken = await run_trial(attempt, partial(self._replay, definition))
-            misfit = misfit._replace(is_superseded=self.labels.get(definition) in superseded)
-            if least is None or misfit < least or (misfit == least and doubtful - taken):
-                best, least, old_branches = definition, misfit, taken
-        return best
+            trial = await run_trial(attempt, partial(self._replay, definition))
+            trial = trial._replace(misfit=trial.misfit._replace(is_superseded=is_superseded))
+            if best is None or _is_better(trial, best, doubtful):
+                chosen, best = definition, trial
+        return chosen
 
     async def _replay(self, definition: Definition, trial: HandlerAttempt) -> bytes:
         trial.definition = definition
@@ -153,6 +176,28 @@ def check_previous(function: Any, known: Sequence[Callable[..., Any]]) -> None:
             f"{handler} already has a definition named {function.__name__}. Give each previous "
             f"definition its own name, such as {handler}_before_audit"
         )
+
+
+def _is_better(older: TrialResult, newer: TrialResult, doubtful_guards: set[str]) -> bool:
+    misfit = newer.misfit._replace(skips_wait=newer.skips_wait_of(older))
+    if older.misfit == misfit:
+        return not doubtful_guards <= older.old_branches
+    return older.misfit < misfit
+
+
+def _accepts(definition: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    try:
+        return _can_read(definition, definition.signature.encode(args, kwargs))
+    except TypeError:
+        return False
+
+
+def _can_read(definition: Definition, payload: bytes) -> bool:
+    try:
+        definition.signature.decode(payload)
+    except TerminalError:
+        return False
+    return True
 
 
 def _make_previous(current: Definition, function: Callable[..., Any]) -> Definition:

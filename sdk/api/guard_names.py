@@ -23,21 +23,32 @@ def describe_guards(function: Callable[..., Any]) -> dict[str, str]:
 
 def find_guard_names(function: Callable[..., Any]) -> set[str]:
     """Returns the literal names in a function, and in the global functions that it refers to."""
-    names, functions = set[str](), [inspect.unwrap(function)]
+    names = set[str]()
+    for code, helpers in walk_with_helpers(function):
+        guards = {"changed"}.intersection(code.co_names)
+        # A helper may pass its argument on.
+        guards |= {name for name, each in helpers.items() if "changed" in each.__code__.co_names}
+        if guards:
+            names.update(_find_first_arguments(code, guards))
+    return names
+
+
+def walk_with_helpers(
+    function: Callable[..., Any],
+) -> Iterator[tuple[CodeType, dict[str, FunctionType]]]:
+    """Yields the code that a function can reach, with the global functions that each part uses."""
+    functions = [inspect.unwrap(function)]
     for each in functions:
         for code in walk_code(getattr(each, "__code__", None)):
-            guards = {"changed"}.intersection(code.co_names)
+            helpers = {}
             for name in code.co_names:
                 helper = each.__globals__.get(name)
                 # `isinstance` would evaluate a lazy object, such as Django's settings.
                 if type(helper) is FunctionType and is_users(helper.__code__.co_filename):
+                    helpers[name] = helper
                     if helper not in functions:
                         functions.append(helper)
-                    if "changed" in helper.__code__.co_names:
-                        guards.add(name)  # it may pass its argument on
-            if guards:
-                names.update(_find_first_arguments(code, guards))
-    return names
+            yield code, helpers
 
 
 def walk_code(code: object) -> Iterator[CodeType]:

@@ -472,7 +472,7 @@ class BoundHandler(Generic[P, R]):
         A call through ``self`` runs as an ordinary method within the current invocation.
         """
         if self._instance._states is not None:
-            handler = self._overridden or self._handler
+            handler = self._choose_method(args, kwargs)
             if handler.is_async:
                 call = handler.function(self._instance, *args, **kwargs)
             else:
@@ -501,6 +501,12 @@ class BoundHandler(Generic[P, R]):
                 "directly, or give the two handlers different names"
             )
         return CallOptions(self._handler, self._instance.key, **options)
+
+    def _choose_method(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handler[..., Any]:
+        """Returns the definition that a call through ``self`` runs."""
+        handler = self._overridden or self._handler
+        definitions = handler._definitions
+        return definitions.choose_for_call(args, kwargs) if definitions else handler
 
 
 class Method(Generic[S, P, R]):

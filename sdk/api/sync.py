@@ -174,7 +174,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
         if self._instance._states is not None:
-            handler = self._overridden or self._handler
+            handler = self._choose_method(args, kwargs)
             result: R = handler.function(self._instance, *args, **kwargs)
             return result
         return self.using()(*args, **kwargs)

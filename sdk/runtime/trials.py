@@ -11,18 +11,23 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
+from perdure.proto.frames import MessageType
 from perdure.sdk.errors import JournalMismatch, PauseForPeople, RetryLater
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.wait_comparison import WaitWatcher
+from perdure.sdk.runtime.waiting import Condition
 
 Main = Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]]
+_WAITING_COMMANDS = (MessageType.SLEEP_COMMAND, MessageType.GET_PROMISE_COMMAND)
+_POSSIBLE_WAITS_MAX = 32  # examining every wait of a huge ``gather`` would take quadratic time
 
 
 class Misfit(NamedTuple):
@@ -33,15 +38,33 @@ class Misfit(NamedTuple):
     waits_elsewhere: bool
     changed_values: int  # arguments, state and results
     is_superseded: bool  # the invocation has already run on a newer definition
+    skips_wait: bool  # an older definition waits where this code would act, or await something else
     unread_signals: int  # they reveal a wait that has been removed
     has_failed: bool
 
 
-async def run_trial(attempt: HandlerAttempt, main: Main) -> tuple[Misfit, set[str]]:
-    """Replays the journal with ``main``. Await this before the attempt's first command.
+class TrialResult(NamedTuple):
+    misfit: Misfit
+    old_branches: set[str]  # the names of the guards that answered False
+    # What the code awaits between the journal's last command and its own next action, by the number
+    # of notifications still to come. This is empty if the server knows the invocation's wait.
+    possible_waits: dict[int, Condition]
 
-    Also returns the names of the guards that answered False.
-    """
+    def skips_wait_of(self, other: "TrialResult") -> bool:
+        for position, wait in other.possible_waits.items():
+            own = self.possible_waits.get(position, Condition())
+            if wait.signals - own.signals or wait.completions - own.completions:
+                return True
+        return False
+
+
+def has_unknown_wait(attempt: HandlerAttempt) -> bool:
+    """Returns whether an invocation has issued a command since its last recorded wait."""
+    return attempt.journal.entries_at_last_command > attempt.start.entries_at_suspension
+
+
+async def run_trial(attempt: HandlerAttempt, main: Main) -> TrialResult:
+    """Replays the journal with ``main``. Await this before the attempt's first command."""
     outer = attempt.loop.outer
     assert outer is not None, "a trial needs an event loop to run on"
     # `create_future` would renumber the handler's own futures, and so reorder sets of them.
@@ -70,11 +93,13 @@ async def run_trial(attempt: HandlerAttempt, main: Main) -> tuple[Misfit, set[st
         waits_elsewhere=wait is not None and not wait.is_same,
         changed_values=trial.journal.count_changed_values(),
         is_superseded=False,
+        skips_wait=False,
         unread_signals=unread,
         has_failed=not isinstance(trial.fault, RetryLater | PauseForPeople | None),
     )
     guards = trial.guards.uses() if trial.guards is not None else ()
-    return misfit, {each.name for each in guards if each.took_old_branch}
+    old_branches = {each.name for each in guards if each.took_old_branch}
+    return TrialResult(misfit, old_branches, trial.possible_waits)
 
 
 def is_in_trial() -> bool:
@@ -96,11 +121,13 @@ class _TrialJournal(Journal):
             is_container = isinstance(value, deque | list | dict | set)
             setattr(self, name, value.copy() if is_container else value)
         self.is_strict = False  # a check must choose as a worker would
+        self.has_acted = False  # beyond the recorded commands
         self._changed_values = 0
 
     def add(
         self, command: Command, location: str = "", fingerprint: bytes = b"", origin: object = None
     ) -> Command:
+        self.has_acted |= not self._recorded and command.kind not in _WAITING_COMMANDS
         recorded = super().add(command, location, fingerprint, origin)
         if recorded != command and not commands.has_arguments(command):
             self._changed_values += not commands.is_same(self._read(recorded), self._read(command))
@@ -132,6 +159,21 @@ class _Trial(HandlerAttempt):
         self.loop.is_guarded = attempt.loop.is_guarded
         self.loop.on_file_read = attempt.loop.on_file_read
         self.context = copy_context()  # with the variables that middleware has set
+        self.possible_waits = dict[int, Condition]()
+
+    def _deliver(self, notification: Notification) -> None:
+        if (position := len(self.journal.notifications) + 1) < _POSSIBLE_WAITS_MAX:
+            self._note_possible_wait(position)
+        super()._deliver(notification)
+
+    def _suspend(self, condition: Condition | None = None) -> None:
+        self._note_possible_wait(0)
+        super()._suspend(condition)
+
+    def _note_possible_wait(self, position: int) -> None:
+        journal = self.journal
+        if not (journal.commands_to_replay or journal.has_acted) and has_unknown_wait(self):
+            self.possible_waits.setdefault(position, Condition()).absorb(self.find_condition())
 
     def _fail_with_mismatch(self, mismatch: JournalMismatch) -> None:
         self.has_mismatch = True

@@ -18,9 +18,12 @@ from perdure.cli.debugging.session import Session
 from perdure.cli.debugging.subject import Description, Subject
 from perdure.core.clock import SystemClock
 from perdure.embed.check.fetching import fetch_frames, to_recording
+from perdure.embed.check.leftovers import RunningCode, find_leftovers
+from perdure.embed.check.server_check import check_server
 from perdure.sdk.api import middleware
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.serving import loaded_code
+from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording, ReplayResult, replay
 from perdure.testing import Durable, Run
@@ -28,6 +31,8 @@ from perdure.testing import Durable, Run
 _SLEEP = "await asyncio.sleep(86400)"
 _OLD = f"await charge(100); {_SLEEP}"
 _NEW = f"await audit(); await charge(100); {_SLEEP}"
+_APPROVAL = "await signal('approved', bool)"
+_PAY = "await charge(100)"
 
 ledger = list[object]()
 tenant = ContextVar[int]("tenant")
@@ -62,17 +67,22 @@ class Releases:
         self.names: dict[str, Any] = {}
         self.codec: Any = None
         self.replay: Any = "once"
+        self.uptime_s = 3600  # before a deploy crashes the engine
 
     def deploy(self, *bodies: str | tuple[str, str], kind: str = "async def") -> Any:
         """Deploys ``Shop/buy``. A body may come with parameters, and returns its position."""
         source = 'Shop = Service("Shop", elsewhere=True)\n'
-        self._load(source + _define("@Shop.handler", kind, "buy", "", bodies))
+        self.load(source + _define("@Shop.handler", kind, "buy", "", bodies))
         return self.names["buy"]
 
     def deploy_class(self, base: str, *bodies: str) -> Any:
-        members = "paid = state(0)\n" + _define("@handler", "async def", "run", "self", bodies)
-        self._load(f"class Shop({base}, elsewhere=True):\n{indent(members, '    ')}")
+        members = "paid = state(0)\n" + ("approved = promise(bool)\n" if base == "Workflow" else "")
+        members += _define("@handler", "async def", "run", "self", bodies)
+        self.load(f"class Shop({base}, elsewhere=True):\n{indent(members, '    ')}")
         return self.names["Shop"]
+
+    def operate(self, run: Run[Any], operation: str) -> None:
+        getattr(self.durable.client.invocation(self.names["buy"], run.id), operation)()
 
     def describe(self, run: Run[Any]) -> dict[str, Any]:
         return self.durable._do(self.durable._read(f"/perdure/invocations/{run.id}"))
@@ -84,15 +94,15 @@ class Releases:
     def check(self, run: Run[Any]) -> ReplayResult:
         return self.durable._do(replay(self.app, self.fetch(run)))
 
-    def _load(self, source: str) -> None:
-        public = ("Workflow", "continue_as_new", "signal", "state")
+    def load(self, source: str) -> None:
+        public = ("Workflow", "awakeable", "continue_as_new", "promise", "signal", "state")
         self.names = globals() | {name: getattr(perdure, name) for name in public} | {"sync": sync}
         exec(source, self.names)
         self.app = App(self.names["Shop"], codec=self.codec)
         durable, engine = self.durable, self.durable._engine
         durable.serve(self.app, replay=self.replay)
         if engine.is_open:
-            durable.advance(hours=1)
+            durable.advance(seconds=self.uptime_s)
             durable._services.app.services.update(self.app.services)
             durable._do(self._restart())
             durable.advance(minutes=1)
@@ -187,6 +197,141 @@ def test_choice_holds_from_one_wait_to_the_next(durable: Durable, releases: Rele
         run.signal(name, 1)
         durable.advance(hours=1)
     assert run.result == 1
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+@pytest.mark.parametrize(
+    ("before", "wait", "new"),
+    [
+        ("await audit()", _APPROVAL, _PAY),
+        ("await audit()", _APPROVAL, "pass"),
+        ("await audit()", _APPROVAL, "await signal('renamed', bool)"),
+        ("await audit()", "await asyncio.wait_for(signal('approved', bool), 86400)", _SLEEP),
+        ("pass", _APPROVAL, _PAY),
+        ("await asyncio.sleep(100)", _APPROVAL, _PAY),
+    ],
+    ids=["removed", "last", "renamed", "timed", "first", "after a suspension"],
+)
+def test_wait_outlasts_a_crash_or_a_pause(
+    durable: Durable, releases: Releases, is_paused: bool, before: str, wait: str, new: str
+) -> None:
+    old = f"{before}\nif {wait}: {_PAY}"
+    run = durable.start(releases.deploy(old))
+    durable.advance(seconds=101 if "sleep" in before else 1)
+    assert releases.describe(run)["status"] == "running"
+    if is_paused:
+        releases.operate(run, "pause")
+    releases.uptime_s = 1
+    buy = releases.deploy(f"{before}\n{new}", old)
+    assert releases.check(run).definition == "old_1"
+    run.signal("approved", False)
+    if is_paused:
+        releases.operate(run, "resume")
+    assert run.result == 1 and 100 not in ledger
+    assert releases.check(durable.start(buy)).definition == ""
+
+
+@pytest.mark.parametrize(
+    ("future", "new", "definition"),
+    [
+        ("awakeable(bool)", _PAY, "old_1"),
+        ("self.approved", _PAY, "old_1"),
+        ("Shop('bob').run() if self.key == 'ada' else await self.approved", _PAY, "old_1"),
+        ("awakeable(bool)", f"await answer; {_PAY}", ""),
+    ],
+)
+def test_crash_keeps_an_invocation_on_old_code_only_for_its_wait(
+    durable: Durable, releases: Releases, future: str, new: str, definition: str
+) -> None:
+    before = f"answer = {future}; await audit(); "
+    run = durable.start(releases.deploy_class("Workflow", f"{before}await answer")("ada").run)
+    releases.uptime_s = 1
+    releases.deploy_class("Workflow", before + new, f"{before}await answer")
+    assert (releases.check(run).definition, ledger) == (definition, ["audit"])
+
+
+@pytest.mark.parametrize("second", ["funded", "approved"])
+def test_one_signal_does_not_end_two_waits(
+    durable: Durable, releases: Releases, second: str
+) -> None:
+    rest = f"await signal('{second}', bool); {_PAY}"
+    run = durable.start(releases.deploy(old := f"await audit(); {_APPROVAL}; {rest}"))
+    run.signal(second, True)
+    releases.uptime_s = 1
+    releases.deploy(f"await audit(); {rest}", old)
+    assert (releases.check(run).definition, ledger) == ("old_1", ["audit"])
+
+
+@pytest.mark.parametrize("new", [_PAY, "pass"])
+def test_rerun_keeps_a_rejection(durable: Durable, releases: Releases, new: str) -> None:
+    old = f"await audit(); await charge(100 * {_APPROVAL})"
+    run = durable.start(releases.deploy(old))
+    run.signal("approved", False)
+    releases.deploy(f"await audit(); {new}", old)
+    assert (run.rerun(from_step="charge").result, ledger) == (1, ["audit", 0, 0])
+
+
+def test_sleeper_skips_a_wait_that_it_has_not_reached(durable: Durable, releases: Releases) -> None:
+    run = durable.start(releases.deploy(old := f"{_SLEEP}; {_APPROVAL}; {_PAY}"))
+    releases.deploy(f"{_SLEEP}; {_PAY}", old)
+    assert releases.check(run).definition == ""
+    durable.advance(days=2)
+    assert run.result == 0
+
+
+def _write_shop(call: str, *parameters: str) -> str:
+    """Returns an object whose ``buy`` calls ``ship``, with a definition for each signature."""
+    is_async = "await" in call
+    decorator, kind = ("@handler", "async def") if is_async else ("@sync.handler", "def")
+    old = f"{_SLEEP if is_async else 'sync.sleep(86400)'}; return {call}"
+    ships = tuple((f"self, {each}", "pass") for each in parameters)
+    members = _define(decorator, kind, "ship", "", ships).replace("old_", "old_ship_")
+    members += _define(decorator, kind, "buy", "self", ("pass", old)[-len(ships) :])
+    return f"class Shop(Object, elsewhere=True):\n{indent(members, '    ')}"
+
+
+@pytest.mark.parametrize(
+    ("call", "parameters", "age"),
+    [
+        ("await Shop('b').ship(Order('tea'))", "order: Order, carrier: str", 1),
+        ("await Shop('b').ship(Order('tea'))", "order: CountedOrder", 1),
+        ("await Shop('b').ship(Order('tea'))", "order: Order, carrier: str = ''", 0),
+        ("await Shop('b').ship(order=Order('tea'))", "renamed: Order", 0),
+        ("await Shop('b').ship.using(delay=1).send(Order('tea')).result()", "a: int, b: int", 1),
+        ("await self.ship(Order('tea'))", "order: CountedOrder", 1),
+        ("Shop('b').ship(Order('tea'))", "order: Order, carrier: str", 1),
+        ("self.ship(Order('tea'))", "order: Order, carrier: str", 1),
+    ],
+)
+def test_previous_definition_calls_a_previous_signature(
+    durable: Durable, releases: Releases, call: str, parameters: str, age: int
+) -> None:
+    releases.load(_write_shop(call, "order: Order"))
+    run = durable.start(releases.names["Shop"]("a").buy)
+    releases.load(_write_shop(call, parameters, "order: Order"))
+
+    def find_deletable() -> set[str]:
+        checker = Checker(releases.app)
+        coverage = durable._do(check_server(checker, durable._engine.admin))
+        advice = find_leftovers(checker, coverage, (), RunningCode.SAME).definitions
+        return {each.name for each in advice if each.can_go}
+
+    assert not find_deletable()
+    durable.advance(days=2)
+    assert (run.result, find_deletable()) == (age, {"old_1", "old_ship_1"})
+
+
+@pytest.mark.parametrize("call", ["ship('tea')", "ship.send('tea').result()"])
+def test_previous_signature_is_only_for_previous_definitions(
+    durable: Durable, releases: Releases, call: str
+) -> None:
+    ships = (("item: str, count: int", "pass"), ("item: str", "return item"))
+    ship = _define("@Shop.handler", "async def", "ship", "", ships)
+    body = f"try: return len(await {call})\nexcept TypeError: return -1"
+    buy = _define("@Shop.handler", "async def", "buy", "", (("a: int", body), ("a: str", body)))
+    ship = ship.replace("str) -> int", "str) -> str")
+    releases.load(f'Shop = Service("Shop", elsewhere=True)\n{ship}{buy}')
+    assert [durable.run("Shop/buy", each).result for each in ("old", 1)] == [3, -1]
 
 
 def test_non_determinism_is_not_hidden(durable: Durable, releases: Releases) -> None:
