@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 from tests.simulator.product.edits.generator import generate
-from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED
+from tests.simulator.product.edits.orders import INVARIANT_NAMES, REMEDIED, WAITS
 from tests.simulator.product.edits.simulation import simulate
 from tests.simulator.product.edits.statements import Charge, GuardStyle, Note, Receive, Sleep
 from tests.simulator.product.edits.stories import (
@@ -67,6 +67,13 @@ def test_a_signal_does_not_change_the_choice_of_definition(effect: Charge | Note
 def test_the_check_sees_the_wait_of_an_invocation_that_is_not_yet_suspended() -> None:
     release = Release((Rename(1, "packed"),), caution="if needed")
     _play(Scenario((Receive(1),), actions=(release,), setup=Setup(suspends_late=True)))
+
+
+@pytest.mark.parametrize("guard", [None, "inline"])
+def test_a_paused_invocation_keeps_its_wait(guard: GuardStyle | None) -> None:
+    release = Release((Remove(2),), guard, "if needed", interruption="pause")
+    body = (Charge(1), Receive(2), Charge(3))
+    assert _play(Scenario(body, actions=(release,), setup=Setup(suspends_late=True))).cases[WAITS]
 
 
 def test_an_invocation_without_commands_does_not_go_back_to_older_code() -> None:

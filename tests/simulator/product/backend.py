@@ -55,6 +55,9 @@ class Backend(Protocol):
     async def deploy(self, app: App, version: str) -> None:
         """Replaces the workers. The version may be the current one."""
 
+    def kill_workers(self) -> None:
+        """Kills the current workers. A ``deploy`` of another version must follow."""
+
     async def add_worker(self, app: App) -> None:
         """Starts another worker for the current version. Only ``stop`` may follow."""
 

@@ -180,6 +180,12 @@ class Cluster:
             for worker in old_workers:
                 worker.drain()
 
+    def kill_workers(self) -> None:
+        with self._fault("kill worker"):
+            for worker in self._workers:
+                worker.kill()
+        self._workers = []
+
     async def add_worker(self, app: App) -> None:
         self._deployed = app, self._deployed[1]
         self._workers.append(self._start_worker())

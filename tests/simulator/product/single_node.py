@@ -223,6 +223,10 @@ class SingleNode:
             await self._start_worker(app, version)
             self._draining.append(asyncio.create_task(old.drain()))
 
+    def kill_workers(self) -> None:
+        self._workers[-1].exit()
+        _kill_steps()
+
     async def add_worker(self, app: App) -> None:
         await self._start_worker(app, self._workers[-1].version)
 

@@ -1,7 +1,8 @@
 """The developer, who deploys only what passes the real check without warnings."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import product
 from typing import Any, NamedTuple
@@ -12,7 +13,7 @@ from tests.simulator.product.edits import editing
 from tests.simulator.product.edits import stories as s
 from tests.simulator.product.edits.checking import Verdict, check
 from tests.simulator.product.edits.editing import Code
-from tests.simulator.product.edits.orders import CLEANED, REMEDIED, Order
+from tests.simulator.product.edits.orders import CLEANED, REMEDIED, WAITS, Order
 from tests.simulator.product.edits.services import load
 from tests.simulator.product.edits.source import write_source
 from tests.simulator.product.simulation import Report
@@ -21,6 +22,9 @@ from perdure import App
 from perdure.embed.check.fetching import IN_FLIGHT
 
 _RACE_LEAD_S = 0.005  # about as long as a worker needs to connect
+_RECOVERY_TICKS_MAX = 10
+_RECOVERING = {"no_process", "worker_disconnected", "step_stopping", "crash_suspect", "silent"}
+_SETTLE_S = 1  # for attempts to end, or to start and report their waits
 
 
 class _Build(NamedTuple):
@@ -37,6 +41,7 @@ class Developer:
         self._report, self._world = report, report.ledger
         self.current = self._build(Code(scenario.body))
         self._history: list[Code] = []  # the releases before the current one
+        self._kills_workers = self.has_killed = False
 
     async def install(self) -> None:
         self._world.log(f"installing\n{self.current.source}")
@@ -54,7 +59,8 @@ class Developer:
         # An order may be on a previous definition, which has none of the new guards.
         tokens = set() if code.previous else _find_split_insertions(release)
         signals = await self._find_awaited_signals() if tokens else []
-        await self._ship(plain, remedied, release.caution)
+        async with self._interrupted_by(release.interruption):
+            await self._ship(plain, remedied, release.caution)
         if self.current.code == remedied:
             for (order, signal), token in product(signals, tokens):
                 order.expect_split(remedied.body, token, signal)
@@ -75,6 +81,42 @@ class Developer:
         cleaned = Code(tidy(code.body), tuple((name, tidy(body)) for name, body in needed))
         if cleaned != code:
             await self._check_and_deploy(cleaned, CLEANED)
+
+    async def await_recovery(self) -> None:
+        """Waits until the invocations again wake up only when a tick begins."""
+        for _ in range(_RECOVERY_TICKS_MAX):
+            rows = await list_unfinished(self._backend)
+            if not any(row["reason"]["code"] in _RECOVERING for row in rows.values()):
+                return
+            await asyncio.sleep(self._world.seconds_until(self._world.tick + 1.5))
+
+    @asynccontextmanager
+    async def _interrupted_by(self, interruption: s.Interruption | None) -> AsyncIterator[None]:
+        """Interrupts the orders that are waiting on a worker, and checks their waits afterwards."""
+        if not (before := interruption and await self._find_waits("running")):
+            yield
+            return
+        paused = [order.id for order in before if interruption == "pause"]
+        await self._operate("pause", paused)
+        self._kills_workers = interruption == "crash"
+        yield
+        self._kills_workers = False
+        await self._operate("resume", paused)
+        await self.await_recovery()
+        await asyncio.sleep(_SETTLE_S)
+        after = await self._find_waits("running", "suspended")
+        for order, wait in before.items():
+            # Customers send nothing in the meantime, but timers and calls may complete.
+            if not (_list_leaves(wait, "completions") or self._backend.has_faults):
+                lost = set(_list_leaves(wait, "signal_names"))
+                lost -= set(_list_leaves(after.get(order, {}), "signal_names"))
+                self._report.add(WAITS, [(not lost, f"order {order.number} has dropped {lost}")])
+
+    async def _operate(self, operation: str, ids: list[str]) -> None:
+        for id in ids:
+            self._world.log(f"requesting a {operation} of {id}")
+            await call_admin(self._backend, "PATCH", f"/invocations/{id}/{operation}")
+        await asyncio.sleep(_SETTLE_S)
 
     async def _ship(self, plain: Code, remedied: Code, caution: s.Caution) -> None:
         for order in self._orders:
@@ -114,6 +156,10 @@ class Developer:
             each.number: rows[each.id]["status"] for each in self._orders if each.id in rows
         }
         world.log(f"deploying {self._backend.new_name or 'it'} with the orders {statuses}")
+        if self._kills_workers and build.code != self.current.code:
+            world.log("killing the workers")
+            self._backend.kill_workers()
+            self.has_killed = True
         self._history.append(self.current.code)
         self.current = build
         await self._backend.deploy(build.app, build.code.version)
@@ -123,12 +169,16 @@ class Developer:
         return _Build(code, source, load(source, self._setup))
 
     async def _find_awaited_signals(self) -> list[tuple[Order, str]]:
-        signals = []
+        waits = (await self._find_waits("suspended")).items()
+        return [(each, name) for each, wait in waits for name in _list_leaves(wait, "signal_names")]
+
+    async def _find_waits(self, *statuses: str) -> dict[Order, dict[str, Any]]:
+        waits = {}
         for order in (each for each in self._orders if each.id):
             row = await call_admin(self._backend, "GET", f"/perdure/invocations/{order.id}")
-            if row["status"] == "suspended":
-                signals += ((order, name) for name in _signal_names(row["awaiting"]))
-        return signals
+            if row["status"] in statuses and "awaiting" in row:
+                waits[order] = row["awaiting"]
+        return waits
 
 
 async def list_unfinished(backend: Backend) -> dict[str, Any]:
@@ -137,10 +187,9 @@ async def list_unfinished(backend: Backend) -> dict[str, Any]:
     return {row["id"]: row for row in page["invocations"]}
 
 
-def _signal_names(awaited: dict[str, Any]) -> Iterator[str]:
-    yield from awaited.get("signal_names", ())
-    for each in awaited.get("nested", ()):
-        yield from _signal_names(each)
+def _list_leaves(awaited: dict[str, Any], kind: str) -> list[Any]:
+    nested = (leaf for each in awaited.get("nested", ()) for leaf in _list_leaves(each, kind))
+    return [*awaited.get(kind, ()), *nested]
 
 
 def _find_split_insertions(release: s.Release) -> set[int]:

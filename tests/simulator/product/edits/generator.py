@@ -4,6 +4,7 @@ import random
 from itertools import count
 from typing import get_args
 
+from msgspec.structs import replace
 from tests.simulator.product.edits import statements as t
 from tests.simulator.product.edits import stories as s
 from tests.simulator.product.edits.editing import apply_edits, editable_blocks
@@ -14,7 +15,19 @@ _DEPTH_MAX = 2
 
 
 def generate(seed: int) -> s.Scenario:
-    return _Generator(random.Random(seed)).scenario()
+    scenario = _Generator(random.Random(seed)).scenario()
+    if not scenario.setup.suspends_late:  # every wait is stored before the developer acts
+        return scenario
+    dice = random.Random(f"interruptions {seed}")
+    return replace(scenario, actions=tuple(_interrupt(each, dice) for each in scenario.actions))
+
+
+def _interrupt(action: s.Action, dice: random.Random) -> s.Action:
+    if not isinstance(action, s.Release) or action.caution == "racing":
+        return action
+    # Unlike a previous definition, a guard can't tell where a crashed invocation was waiting.
+    can_crash = action.guard is None
+    return replace(action, interruption=dice.choice((None, "pause", *["crash"] * 2 * can_crash)))
 
 
 class _Generator:

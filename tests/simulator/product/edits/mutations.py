@@ -10,6 +10,7 @@ from tests.simulator.product.mutations import Mutation
 from perdure.node.invoker import start_message
 from perdure.sdk.api.definitions import Definitions
 from perdure.sdk.runtime.guard_places import OldBranch
+from perdure.sdk.runtime.trials import TrialResult
 from perdure.sdk.serving.check import checker
 from perdure.sdk.serving.guard_advice import GuardTally
 
@@ -34,6 +35,16 @@ MUTATIONS = (
         "a worker learns where an invocation was suspended",
         patch.object(start_message, "add_last_suspension", lambda *_: None),
         _editing(s.Release((s.Insert(Charge(3), index=1),), "inline")),
+    ),
+    Mutation(
+        orders.WAITS,
+        "a definition that waits is preferred after a crash",
+        patch.object(TrialResult, "skips_wait_of", lambda *_: False),
+        s.Scenario(
+            (Charge(1), Receive(2), Charge(3)),
+            actions=(s.Release((s.Remove(2),), interruption="crash"),),
+            setup=s.Setup(suspends_late=True),
+        ),
     ),
     Mutation(
         orders.ENDS,

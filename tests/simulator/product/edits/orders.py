@@ -11,9 +11,10 @@ ENDS = "checked-work-ends"
 ONCE = "kept-effects-happen-once"
 NO_EXTRAS = "edits-add-no-effects"
 SPLIT = "guards-split-at-the-wait"
+WAITS = "deploys-keep-waits"
 REMEDIED = "remedies-pass-the-check"
 CLEANED = "cleanups-pass-the-check"
-INVARIANT_NAMES = (ENDS, ONCE, NO_EXTRAS, SPLIT, REMEDIED, CLEANED)
+INVARIANT_NAMES = (ENDS, ONCE, NO_EXTRAS, SPLIT, WAITS, REMEDIED, CLEANED)
 
 
 class Order:

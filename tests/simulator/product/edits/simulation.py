@@ -20,8 +20,6 @@ from tests.simulator.product.single_node import SingleNode
 
 from perdure import TerminalError
 
-_RECOVERY_TICKS_MAX = 10
-_RECOVERING = {"no_process", "worker_disconnected", "step_stopping", "crash_suspect", "silent"}
 _PATIENCE_S = 80  # without any progress
 _POLL_S = 0.5
 _RUN_S_MAX = 1200  # for example, a worker that the server refuses would reconnect forever
@@ -78,11 +76,13 @@ class _Player:
             match action:
                 case s.Crash():
                     await self._pass_tick(self._crash(action))
-                    await self._recover()
+                    await self._developer.await_recovery()
                 case s.CleanUp():
                     await self._developer.clean_up()
                 case s.Release():
                     await self._ship(self._developer.release(action), action.caution)
+                    if action.interruption:  # it may have used up most of the tick
+                        await self._pass_tick()
                 case s.RollBack():
                     await self._ship(self._developer.roll_back(action), action.caution)
             await asyncio.sleep(0.2)  # the old worker exits
@@ -115,14 +115,6 @@ class _Player:
         await self._backend.disrupt()
         await self._backend.heal()
 
-    async def _recover(self) -> None:
-        """Waits until the invocations again wake up only when a tick begins."""
-        for _ in range(_RECOVERY_TICKS_MAX):
-            rows = await list_unfinished(self._backend)
-            if not any(row["reason"]["code"] in _RECOVERING for row in rows.values()):
-                return
-            await asyncio.sleep(self._world.seconds_until(self._world.tick + 1.5))
-
     async def finish_orders(self) -> None:
         """Answers all questions, and sends the signals that the deployed source still mentions."""
         world, statements = self._world, self._developer.current.code.statements()
@@ -149,7 +141,7 @@ class _Player:
         for key in sorted({self._key_of(order) for order in self._orders if self._has_state}):
             for index, effect in enumerate(await self._client.call(self._shop(key).read)):
                 self._world.perform(effect, f"note {index}")
-        has_faults = self._has_crashed or self._backend.has_faults
+        has_faults = self._has_crashed or self._developer.has_killed or self._backend.has_faults
         for order in self._orders:
             record = records[order.id]
             has_succeeded = record.outcome == "succeeded"

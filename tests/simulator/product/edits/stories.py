@@ -52,6 +52,12 @@ Caution = Literal[
 ]
 
 
+Interruption = Literal[
+    "pause",  # the orders are paused from before the check until after the deploy
+    "crash",  # the old workers are killed between the check and the deploy
+]
+
+
 class Release(Action):
     """Edits the handler. The remedy is a style of guard, or else a previous definition."""
 
@@ -60,6 +66,7 @@ class Release(Action):
     caution: Caution = "always"
     shares_guard: bool = False  # all edits use one name
     renames_program: bool = False
+    interruption: Interruption | None = None
 
 
 class RollBack(Action):
