@@ -24,6 +24,8 @@ from tests.process.programs import RUNNER, Program, Step
 from tests.support.child_process import ProcessFailed
 from tests.support.polling import until
 
+from perdure.core.limits import WAL_FILE_BYTES
+
 Fault = Callable[["FaultContext"], Awaitable[None]]
 
 _CALM_SECONDS = (1.0, 3.0)
@@ -262,10 +264,8 @@ async def _replace_outdated(context: FaultContext, node: Container, known: int) 
 
 
 async def _write_until_noticed(context: FaultContext, node: Container, known: int) -> None:
-    """Sends large programs until the node reports a full disk."""
-    deadline = time.monotonic() + _START_SECONDS
-    number = 0
-    while time.monotonic() < deadline:
+    """Sends large programs until the node has used up its preallocated files, and a write fails."""
+    for number in range(4 * WAL_FILE_BYTES // _PADDING_BYTES):
         output = node.log_path.read_text(errors="replace")[known:]
         if any(text in output for text in _FULL_WORDS):
             return
@@ -276,7 +276,6 @@ async def _write_until_noticed(context: FaultContext, node: Container, known: in
             ops=(Step(is_flaky=False),),
             padding_bytes=_PADDING_BYTES,
         )
-        number += 1
         submission = await context.run.send(program)
         await context.run.attach(submission)
     context.run.expect(False, f"{node.name} never finds its disk full: {tail(node)}")
