@@ -36,9 +36,7 @@ def put(context: CliContext, name: str, properties: dict[str, str]) -> None:
     body: Document = {"properties": dict(properties)}
     document = context.client.request("PUT", path_to(_PATH, name), body).document
     context.emit(document, lambda: _emit([document]))
-    print_message(
-        f"Next: `perdure subscriptions create postgres://{name}/TABLE service://NAME/HANDLER`"
-    )
+    print_message(f"Next: `perdure subscriptions create postgres://{name}/TABLE 'service://*/*'`")
 
 
 @databases.command("list")
