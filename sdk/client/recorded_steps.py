@@ -90,7 +90,7 @@ class StepReader:
                 if await self._is_current(first):
                     return steps
         raise TerminalError(
-            f"{first.id} kept starting new runs while its steps were being read",
+            "the invocation kept starting new runs while its steps were being read",
             code=HTTPStatus.CONFLICT.value,
         )
 

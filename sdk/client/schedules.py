@@ -157,7 +157,7 @@ class _Page(msgspec.Struct):
     missing: list[int] = []
 
 
-def _path_of(name: str) -> str:
+def _path_of(name: object) -> str:
     if not isinstance(name, str) or not name:
         raise ValueError(f"a schedule's name must be a non-empty string, not {name!r}")
     return f"{_PATH}/{quote(name, safe='')}"
