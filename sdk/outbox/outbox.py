@@ -74,7 +74,7 @@ class OutboxCall:
         client = Client(codec=self._codec if fixture is None or fixture.serves_app else None)
         now = client._now() if fixture is None else fixture.now()
         row = make_row(client.using(**self._options), handler, args, kwargs, now)
-        return run_on(db, lambda connection: self._insert(connection, row))
+        return run_on(db, "Outbox.send", lambda connection: self._insert(connection, row))
 
     async def _insert(self, connection: Connection, row: Row) -> None:
         fixture, dialect = redirection.outbox, connection.dialect

@@ -36,7 +36,9 @@ def create_outbox_table(db: Any, *, table: str = TABLE) -> Any:
             ``perdure_outbox``.
     """
     if hasattr(db, "commit") or not callable(db):
-        return run_on(db, lambda opened: _create(table, opened.dialect, opened.execute))
+        return run_on(
+            db, "create_outbox_table", lambda opened: _create(table, opened.dialect, opened.execute)
+        )
 
     async def create(database: Database) -> None:
         execute = partial(database.run, database.execute)

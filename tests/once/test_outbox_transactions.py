@@ -112,6 +112,18 @@ def test_async_sessions_and_connections(make_engine, deliver, driver):
     assert deliver() == [0, 1, 2]
 
 
+def test_warning_about_a_missing_await_names_the_call(connect):
+    async def forget():
+        async with await psycopg.AsyncConnection.connect(**connect.keywords) as connection:
+            for db in aio.AsyncSession(), connection:
+                with pytest.warns(RuntimeWarning, match=r"'Outbox\.send' was never awaited"):
+                    outbox.send(db, confirm, 1)
+                with pytest.warns(RuntimeWarning, match="'create_outbox_table' was never awaited"):
+                    create_outbox_table(db)
+
+    asyncio.run(forget())
+
+
 def test_psycopg_connections(connect, deliver):
     async def send():
         async with await psycopg.AsyncConnection.connect(**connect.keywords) as db:
