@@ -3,16 +3,20 @@
 import asyncio
 import os
 from contextlib import suppress
+from datetime import timedelta
+from unittest import mock
 
 import pytest
 from django.conf import settings
 from django.db import connection, connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test import override_settings
+from django.utils import timezone
 from tests.frameworks import django_app
 from tests.frameworks.django_app import add
 from tests.frameworks.django_handlers import Log, Review, collect, echo, shop
 from tests.postgres.database import Database
+from tests.support.polling import wait_for
 
 from perdure import (
     AesGcmCodec,
@@ -21,14 +25,17 @@ from perdure import (
     Embedded,
     Service,
     TerminalError,
+    Unique,
     create_outbox_table,
 )
-from perdure.django import aclient, client
-from perdure.django.message_outbox import HANDLER, DjangoMessage, find_delay
+from perdure.django import aclient, client, task_options
+from perdure.django.execution import DjangoTask
+from perdure.django.message_outbox import HANDLER, DjangoMessage, find_delay, has_rows
 from perdure.django.messages import lane_of, parse_change
 from perdure.django.outbox import TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe
 from perdure.django.outbox_watch import OutboxWatch
+from perdure.django.tasks_api import TaskResultDoesNotExist
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +53,12 @@ async def read_tenant() -> str:
     return django_app.tenant.get()
 
 
+@django_app.task
+@task_options(unique=Unique("{input:/name}", replace=True))
+def publish(name: str, version: int) -> str:
+    return f"{name} {version} for {django_app.tenant.get()}"
+
+
 def with_options(**options):
     backend = settings.TASKS["default"]
     options = backend.get("OPTIONS", {}) | options
@@ -54,7 +67,7 @@ def with_options(**options):
 
 @pytest.fixture(scope="module", autouse=True)
 def server():
-    app = App(DjangoMessage, shop, tenants, Log, Review, codec=CODEC)
+    app = App(DjangoMessage, DjangoTask, shop, tenants, Log, Review, codec=CODEC)
     engine = Embedded(None, app, ingress="127.0.0.1:0", admin="127.0.0.1:0")
     codec = f"{__name__}.CODEC"
     with engine, with_options(url=engine.ingress_url, admin_url=engine.admin_url, codec=codec):
@@ -165,6 +178,30 @@ def test_handler_sees_the_context_of_the_send(tenant):
         started = client.send(read_tenant)
         tenant.set("later")
     assert started.result() == "acme"
+
+
+@pytest.mark.usefixtures("outbox")
+def test_last_unique_task_replaces_the_others(tenant):
+    tenant.set("acme")
+    later = publish.using(run_after=timezone.now() + timedelta(days=1))
+    with transaction.atomic("orders"):
+        for version in range(8):
+            later.enqueue("post", version)
+        last = publish.enqueue("post", 8)
+        assert publish.get_result(last.id).args == ["post", 8]
+    wait_for(lambda: publish.get_result(last.id).is_finished)
+    assert publish.get_result(last.id).return_value == "post 8 for acme"
+
+
+@pytest.mark.usefixtures("outbox")
+def test_unique_task_is_found_while_it_waits_for_a_worker():
+    with mock.patch("perdure.django.outbox.Entry.forward", side_effect=OSError):
+        waiting = publish.enqueue("page", 1)
+        wait_for(lambda: not has_rows("orders", lane_of(waiting.id)))
+        assert publish.get_result(waiting.id).args == ["page", 1]
+    wait_for(lambda: publish.get_result(waiting.id).is_finished)
+    with pytest.raises(TaskResultDoesNotExist):
+        publish.get_result("malformed")
 
 
 def test_clients_cannot_forge_a_message():

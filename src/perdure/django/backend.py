@@ -25,7 +25,7 @@ from perdure.core.clock import sleep
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_invocation_id
 from perdure.core.limits import DELAY_MS_MAX, ROUTE_TIMEOUT_MS
-from perdure.django import delivery, held_tasks, message_outbox, outbox, results
+from perdure.django import delivery, held_tasks, message_outbox, outbox, results, task_outbox
 from perdure.django.commits import (
     Batched,
     after_commit,
@@ -250,7 +250,7 @@ class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django h
         own = connections[self.database]
         is_raw = has_raw_transaction(self.database)
         if self.has_outbox and (own in transactions or is_raw) and not self._holds_tasks():
-            outbox.write(self.database, result.id, entry)
+            task_outbox.write(self.database, result.id, entry)
             notify = partial(task_enqueued.send, type(self), task_result=result)
             after_commit([] if is_raw else [own], notify)
         elif is_raw and not self.has_outbox:
@@ -291,7 +291,7 @@ class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django h
         if self._holds_tasks():
             held_tasks.hold(self.alias, entry, result)
         elif self.has_outbox:
-            outbox.write(self.database, result.id, entry)
+            task_outbox.write(self.database, result.id, entry)
         else:
             call, handler = self._prepare(entry)
             call.send(handler, entry.call)
@@ -313,17 +313,23 @@ class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django h
 
         Returns None for any other task.
         """
-        entry = call_outside_loop(self.database, partial(outbox.find, self.database, result_id))
-        if entry is not None:
-            return entry
-        stored = results.fetch(admin, outbox.sender_id(result_id))
-        if stored is None or stored.input is None:
+        try:
+            senders = task_outbox.sender_ids(result_id)
+        except ValueError:  # the ID is malformed
             return None
-        sent_at = stored.details.get("completed_at")
-        overdue_s = timezone.now().timestamp() - _TRANSIT_S
-        if sent_at and datetime.fromisoformat(sent_at).timestamp() < overdue_s:
-            return None  # the task arrived, and has since been cancelled or purged
-        return results.decode(stored.input, outbox.Entry)
+        find = partial(task_outbox.find, self.database, result_id)
+        if (entry := call_outside_loop(self.database, find)) is not None:
+            return entry
+        for handler, sender_id in senders.items():
+            stored = results.fetch(admin, sender_id)
+            if stored is None or stored.input is None:
+                continue
+            sent_at = stored.details.get("completed_at")
+            overdue_s = timezone.now().timestamp() - _TRANSIT_S
+            if sent_at and datetime.fromisoformat(sent_at).timestamp() < overdue_s:
+                return None  # the task arrived, and has since been cancelled or purged
+            return task_outbox.decode(handler, stored.input)
+        return None
 
 
 def find_outboxes() -> list[Backend]:
@@ -387,12 +393,14 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
     codec = codec_for(Enqueued)
     content = codec.encode(as_call(task, *args, **kwargs)[1])
     check_size(content, f"the arguments of {path}")
+    call, unique = codec.decode(content), options_of(task).unique
     entry = outbox.Entry(
         path=name_of(task),
         number=key or token_hex(16),
-        call=codec.decode(content),
+        call=call,
         separate_queue=separate_queue_of(task.backend, task.queue_name),
         context=add_context({}, is_limited=True) if propagated else {},
+        unique=None if unique is None else fill_unique(task, unique, call.args, call.kwargs),
     )
     if seconds_until(entry.call.run_after, timezone.now()) * 1000 >= DELAY_MS_MAX:
         raise InvalidTask("run_after must be less than 100 years in the future.")
@@ -401,20 +409,19 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
 
 
 def _check_unique_key(task: Any, entry: outbox.Entry) -> None:
-    """Checks that a task's key can be filled in, and doesn't belong to the task that enqueues it.
+    """Checks that a task's unique key doesn't belong to the task that enqueues it.
 
     The server can't tell that a client's request comes from the key's holder.
     """
     if (declared := options_of(task).unique) is None:
         return
-    unique = fill_unique(task, declared, entry.call.args, entry.call.kwargs)
     if (running := running_task.get()) is None or running[0] != entry.path:
         return
     with suppress(ValueError):  # the running task was enqueued before it had a key
-        if fill_unique(task, declared, running[1].args, running[1].kwargs) == unique:
+        if fill_unique(task, declared, running[1].args, running[1].kwargs) == entry.unique:
             raise InvalidTask(
                 f"{entry.path} can't enqueue a task with its own unique key, because that would "
-                f"{'cancel' if unique.replace else 'join'} the running task. Raise RetryLater to "
+                f"{'cancel' if declared.replace else 'join'} the running task. Raise RetryLater to "
                 "run it again, or add an argument that differs to the key."
             )
 

@@ -44,6 +44,7 @@ from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.inputs import wait_for_new_code
 from perdure.sdk.api.steps import step
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import (
     Cancelled,
     DeadlineExceeded,
@@ -359,20 +360,25 @@ def read_clock() -> datetime:
     return now if settings.USE_TZ else timezone.make_naive(now, timezone.get_default_timezone())
 
 
-def call_options(name: str, call: Enqueued) -> dict[str, Any]:
-    """Returns the keyword arguments for ``using`` that carry a task's priority and options."""
+def call_options(name: str, call: Enqueued, unique: Unique | None = None) -> dict[str, Any]:
+    """Returns the keyword arguments for ``using`` that carry a task's priority and options.
+
+    ``unique`` is the key with which the task was stored, and overrides the current declaration.
+    """
     headers = {"x-perdure-urgency": str(urgency_of(call.priority))}
+    keywords: dict[str, Any] = {"headers": headers}
+    if unique is not None:
+        keywords["unique"] = unique
     try:
         task = find_task(name)
     except LookupError:  # a stored task is still sent, so that its attempts report the problem
-        return {"headers": headers}
+        return keywords
     options = options_of(task)
     if pointers := options.pools.pointers:
         headers |= make_pool_headers(task, pointers, call.args, call.kwargs)
-    keywords: dict[str, Any] = {"headers": headers}
     if options.deadline is not None:
         keywords["deadline"] = to_seconds("deadline", options.deadline)
-    if options.unique is not None:
+    if unique is None and options.unique is not None:
         keywords["unique"] = fill_unique(task, options.unique, call.args, call.kwargs)
     return keywords
 

@@ -20,6 +20,7 @@ from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.handler_attempt import current
+from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.serialization.json_text import to_builtin
 
 _OVERDUE_MINUTES = 5  # the server reads the table every second
@@ -39,6 +40,9 @@ class DjangoMessage(Object, elsewhere=True):
         # would let any client act with the backend's token.
         if "x-restate-ingress-path" in invocation().headers:
             raise TerminalError("only the outbox may call this handler", code=403)
+        if message.kind == "task":
+            read_task(message).forward()
+            return
         await contact_server(message)
         if not _needs_ingress(message):  # The journal delivers these exactly once.
             current().journal.add(_to_command(message))
@@ -89,6 +93,12 @@ def encode(message: Message) -> str:
     content = find_payloads().encode_json(document, "message")
     check_size(content, f"{message}, when encoded for the database,")
     return content.decode()
+
+
+def read_task(message: Message) -> outbox.Entry:
+    """Decodes the body of a message of the kind ``task``."""
+    entry: outbox.Entry = codec_for(outbox.Entry).decode(message.body)
+    return entry
 
 
 def write(database: str, lane: str, content: str) -> None:

@@ -29,7 +29,7 @@ from perdure.sdk.client.deferred_sends import check_request
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
 
-Kind = Literal["send", "resolve", "reject", "cancel"]
+Kind = Literal["send", "resolve", "reject", "cancel", "task"]
 _CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
 _AWAKEABLE = re.compile(r"/restate/awakeables/([^/]*)/(resolve|reject)")
 
@@ -40,8 +40,9 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     This is a stored format: both the outbox and ``once`` steps write it to the project's database.
     """
 
+    # A task has no HTTP request, and its body is an ``Entry``. See ``task_outbox.py``.
     kind: Kind
-    # The handler, for a send. Otherwise, the ID of the invocation or awakeable.
+    # The handler for a send, or a task's name. Otherwise, the ID of the invocation or awakeable.
     target: str
     # The ID of the invocation, or None if the server chooses it.
     id: str | None

@@ -14,14 +14,11 @@ import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connections
 
-from perdure.core.hashing import workflow_invocation_id
-from perdure.core.ids import format_invocation_id
 from perdure.django.execution import Enqueued, call_options, seconds_until, service_of
-from perdure.django.payloads import find_payloads
 from perdure.sdk.api.context import now
 from perdure.sdk.api.handlers import Workflow, handler
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.outbox.statements import TABLE as TABLE
-from perdure.sdk.serialization.custom_types import decode_custom
 
 PROPERTIES = frozenset(
     {
@@ -50,6 +47,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # Stored rather than looked up, because the task's ID depends on it and settings can change.
     separate_queue: str | None = None
     context: dict[str, str] = {}  # Headers that carry the context variables captured at `enqueue`.
+    # Stored because the worker that forwards the task may be running another version of it.
+    unique: Unique | None = None
 
     @property
     def handler(self) -> Any:
@@ -57,9 +56,18 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def options_at(self, now: datetime) -> dict[str, Any]:
         """Returns the keyword arguments for ``using``, to send the task at the given time."""
-        options = call_options(self.path, self.call)
+        options = call_options(self.path, self.call, self.unique)
         delay_s = seconds_until(self.call.run_after, now)
         return {**options, "idempotency_key": self.number, "delay": delay_s}
+
+    def forward(self) -> None:
+        """Sends the task from a handler, deducting the time that it has spent in the outbox."""
+        moment, call = now(), self.call
+        options = self.options_at(moment)
+        if "deadline" in options:
+            starts = call.enqueued_at, call.run_after or call.enqueued_at
+            options["deadline"] -= min(seconds_until(moment, start) for start in starts)
+        self.handler.using(**options).send(self.call)
 
 
 class DjangoOutbox(Workflow, elsewhere=True):
@@ -71,26 +79,10 @@ class DjangoOutbox(Workflow, elsewhere=True):
     @handler
     async def run(self, entry: Entry) -> None:
         """Sends the task with its priority, and with what remains of its delay and deadline."""
-        moment, call = now(), entry.call
-        options = entry.options_at(moment)
-        if "deadline" in options:
-            starts = call.enqueued_at, call.run_after or call.enqueued_at
-            options["deadline"] -= min(seconds_until(moment, start) for start in starts)
-        entry.handler.using(**options).send(entry.call)
+        entry.forward()
 
 
 HANDLER = f"{DjangoOutbox.service_name}/run"
-
-
-def write(database: str, id: str, entry: Entry) -> None:
-    """Inserts a task into the outbox, as part of the current transaction.
-
-    Raises:
-        ImproperlyConfigured: The database doesn't support an outbox, or the table is missing.
-    """
-    headers = msgspec.json.encode(entry.context).decode() if entry.context else None
-    content = find_payloads().encode_json(msgspec.json.encode(entry), "task")
-    insert(database, HANDLER, id, content.decode(), headers)
 
 
 def insert(database: str, target: str, key: str, content: str, headers: str | None) -> None:
@@ -105,18 +97,6 @@ def insert(database: str, target: str, key: str, content: str, headers: str | No
     statement = f"insert into {table} (handler, key, input, headers) values (%s, %s, %s, %s)"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [target, key, content, headers])
-
-
-def find(database: str, id: str) -> Entry | None:
-    """Returns the task with the given ID, or None if it isn't in the outbox table."""
-    statement = f"select input::text from {table_of(database)} where handler = %s and key = %s"
-    with connections[database].cursor() as cursor:
-        cursor.execute(statement, [HANDLER, id])
-        row = cursor.fetchone()
-    if not row:
-        return None
-    content = find_payloads().decode_json(row[0].encode()) or row[0]
-    return msgspec.json.decode(content, type=Entry, dec_hook=decode_custom)
 
 
 def find_schema(database: str) -> str | None:
@@ -158,11 +138,6 @@ def table_of(database: str) -> str:
         )
     quoted = schema.replace('"', '""').replace("%", "%%")
     return f'"{quoted}".{TABLE}'
-
-
-def sender_id(id: str) -> str:
-    """Given a task's ID, returns the ID of the ``DjangoOutbox`` invocation that forwards it."""
-    return format_invocation_id(workflow_invocation_id(DjangoOutbox.service_name, id))
 
 
 def find_problem(database: str) -> tuple[str, str] | None:
