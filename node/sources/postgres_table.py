@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from perdure.core.limits import KEY_BYTES_MAX
+from perdure.node.sources.interface import SourceUnavailable
 from perdure.node.sources.outbox_records import Row
 from perdure.node.sources.postgres_pool import ConnectionPool, UnreadableValue
 
@@ -18,6 +19,8 @@ POSTGRES_COUNTED_MAX = 100_000
 POSTGRES_COUNTED_HANDLERS_MAX = 2_000
 # How many of an object's rows are searched for keys that aren't waiting for a blocked handler.
 POSTGRES_LOOKAHEAD_MAX = 100_000
+# How often an idle reader checks that the table's rows aren't hidden from it.
+POSTGRES_VISIBILITY_MS = 10_000
 
 _YEAR_10000_S = 253_402_300_800
 _TIME = (
@@ -75,6 +78,7 @@ class OutboxTable:
         self._oldest = f"{ordered} limit %s"
         # If the planner saw a large limit, it would read and sort all of the handler's rows.
         self._many_oldest = f"{ordered} limit (select %s::bigint)"
+        self._visibility_due_at = 0.0
 
     async def connect(self) -> None:
         await self._pool.listen()
@@ -94,6 +98,8 @@ class OutboxTable:
             f"lateral (select id {self._oldest}) as oldest order by id",
             (handlers, skipped, count_max),
         )
+        if not rows:
+            await self._check_visibility()
         return [Candidate(*row) for row in rows]
 
     async def find_unblocked(
@@ -169,6 +175,26 @@ class OutboxTable:
             (skipped, POSTGRES_COUNTED_MAX, POSTGRES_COUNTED_HANDLERS_MAX),
         )
         return {name.decode(errors="backslashreplace"): count for name, count in rows if count}
+
+    async def _check_visibility(self) -> None:
+        """Raises ``SourceUnavailable`` if row-level security makes the table look empty."""
+        now = asyncio.get_running_loop().time()
+        if now < self._visibility_due_at:
+            return
+        roles = await self._query(
+            "select current_user::text from to_regclass(%s) as outbox(oid) "
+            "where row_security_active(outbox.oid) and not exists ("
+            "select from pg_policy, unnest(polroles) as roles(oid) where polrelid = outbox.oid "
+            "and polpermissive and polcmd in ('*', 'r') "
+            "and case roles.oid when 0 then true else pg_has_role(roles.oid, 'usage') end)",
+            (self._name.replace("%%", "%"),),
+        )
+        if roles:
+            raise SourceUnavailable(
+                f"row-level security hides every row from the role {roles[0][0]!r}: create a "
+                "policy that lets it select, update and delete them"
+            )
+        self._visibility_due_at = now + POSTGRES_VISIBILITY_MS / 1000
 
     async def _fetch(self, candidates: Sequence[Candidate], texts: Sequence[str]) -> list[Row]:
         rows = await self._query(

@@ -111,3 +111,28 @@ def test_queries_do_not_scan_another_handlers_backlog(database: Database) -> Non
             "select 'Later/run' from generate_series(1, 20000); analyze skewed"
         )
         asyncio.run(main())
+
+
+@pytest.mark.parametrize("grantee", ["public", "restricted"])
+def test_rows_hidden_by_row_level_security_are_reported(database: Database, grantee) -> None:
+    async def main() -> None:
+        table = OutboxTable("Secured%", database.properties | {"user": "restricted"})
+        try:
+            with pytest.raises(SourceUnavailable, match=r"row-level security.*'restricted'"):
+                await table.find_oldest(["Mail/send"], [], 1)
+            db.execute(f'create policy reader on "Secured%" to {grantee} using (true)')
+            assert await table.find_oldest(["Mail/send"], [], 1) == []
+        finally:
+            await table.close()
+            db.execute('drop table "Secured%"; drop role restricted')
+
+    with database.connect() as db:
+        db.execute(
+            """create table "Secured%" (id bigint, handler text);
+            create role restricted login;
+            grant all on "Secured%" to restricted;
+            alter table "Secured%" enable row level security;
+            create policy writers on "Secured%" for insert with check (true);
+            create policy owner on "Secured%" to test using (true)"""
+        )
+        asyncio.run(main())
