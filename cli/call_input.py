@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from perdure.cli.admin_client import AdminClient, Document, RawBody, rows_of
-from perdure.cli.input_schema import JSON_TYPES, InputSchema, Schema, UnknownName
+from perdure.cli.input_schema import JSON_TYPES, InputSchema, Schema, UnknownName, is_rounded
 from perdure.cli.output import plain, print_warning
 from perdure.proto.definition_stamps import PREVIOUS_METADATA
 
@@ -38,6 +38,7 @@ def encode_input(handler: Document, words: Sequence[str]) -> RawBody:
         raise input_error(handler, str(error)) from error
     if "json" in signature.content_type:
         check_input(handler, content)
+        content = signature.keep_decimals(content)
     return RawBody(content, {"content-type": signature.content_type} if content else {})
 
 
@@ -68,6 +69,16 @@ def check_input(handler: Document, content: bytes) -> None:
         print_warning(f"{handler['name']} may ignore the {problem}")
     if len(unknown) > _WARNINGS_MAX:
         print_warning(f"the input has {len(unknown)} unknown arguments in all")
+
+
+def find_long_numbers(content: str | bytes) -> list[str]:
+    """Returns the numbers in a JSON document that a float would round."""
+    numbers = list[str]()
+    try:
+        json.loads(content, parse_float=numbers.append)
+    except ValueError:  # the input may be empty, or encoded with the handler's codec
+        return []
+    return [each for each in numbers if is_rounded(each)]
 
 
 def fetch_handlers(client: AdminClient) -> dict[str, Document]:
@@ -160,6 +171,20 @@ class _Signature:
         )
 
     def find_unknown(self, value: object) -> list[UnknownName]:
+        return list(dict.fromkeys(self._schema.find_unknown(value, self._find_schemas(value))))
+
+    def keep_decimals(self, content: bytes) -> bytes:
+        """Returns a JSON input in which the Decimals that would be rounded are strings."""
+        try:
+            if not find_long_numbers(content):
+                return content
+            value = json.loads(content, parse_float=msgspec.Raw, parse_constant=msgspec.Raw)
+            exact = self._schema.quote_decimals(value, self._find_schemas(json.loads(content)))
+        except RecursionError:
+            raise click.UsageError(TOO_DEEP) from None
+        return content if exact == value else msgspec.json.encode(exact)
+
+    def _find_schemas(self, value: object) -> list[Schema]:
         schemas = [self._root]
         # If only the first of several parameters is required, its value can be sent on its own.
         required = self._model.get("required", ())
@@ -169,7 +194,7 @@ class _Signature:
             first = others.pop(required[0])
             if JSON_TYPES[type(value)] in self._schema.types(first):
                 schemas = [first, {"type": "object", "properties": others}]
-        return list(dict.fromkeys(self._schema.find_unknown(value, schemas)))
+        return schemas
 
     def _check_names(self, given: dict[str, str]) -> None:
         if self._fields:
@@ -183,12 +208,9 @@ class _Signature:
 
     def _encode_value(self, name: str, text: str, schema: object) -> bytes:
         """Reads ``text`` as JSON if that gives an accepted type, and otherwise as a string."""
-        declared = self._schema.types(schema)
-        types = declared or set(JSON_TYPES.values())
+        types = self._schema.types(schema) or set(JSON_TYPES.values())
         kind = json_type(text)
-        # pydantic declares a Decimal as a number or a string, and reads a number as a float.
-        is_decimal = declared - {"null"} == {"number", "string"}
-        if is_decimal and kind == "number" and repr(float(text)) != text:
+        if self._schema.is_decimal(schema) and kind == "number" and repr(float(text)) != text:
             return msgspec.json.encode(text)
         if kind in types or (kind == "integer" and "number" in types):
             return text.encode()

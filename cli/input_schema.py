@@ -1,6 +1,7 @@
-"""Reads the JSON schema of a handler's input, and finds the names that it doesn't declare."""
+"""Reads the JSON schema of a handler's input, and matches the parts of an input against it."""
 
 from collections.abc import Collection, Iterator
+from decimal import Decimal
 from difflib import get_close_matches
 from functools import lru_cache
 from typing import Any
@@ -64,10 +65,7 @@ class InputSchema:
         """Yields the names in ``value``, at any depth, that none of ``schemas`` accepts."""
         if not isinstance(value, dict | list):
             return
-        kind = JSON_TYPES[type(value)]
-        # The members of a recursive union refer to the same definitions, which mustn't multiply.
-        variants = {id(each): each for schema in schemas for each in self.variants(schema)}
-        models = [each for each in variants.values() if kind in each.get("type", kind)]
+        models = self._find_models(value, schemas)
         if not any(models):
             return
         if isinstance(value, list):
@@ -83,6 +81,40 @@ class InputSchema:
                 yield from self.find_unknown(item, fields, item_path)
             else:
                 yield UnknownName(item_path, _find_similar(name, absent))
+
+    def is_decimal(self, schema: object) -> bool:
+        """Returns whether a schema is that of pydantic's Decimal, which reads numbers as floats."""
+        return self.types(schema) - {"null"} == {"number", "string"}
+
+    def quote_decimals(self, value: object, schemas: Collection[object]) -> object:
+        """Replaces each ``Raw`` number with a string where pydantic would round a Decimal."""
+        if isinstance(value, msgspec.Raw):
+            text = bytes(value).decode()
+            is_decimal = any(map(self.is_decimal, schemas))
+            return text if is_decimal and is_rounded(text) else value
+        models = self._find_models(value, schemas)
+        if isinstance(value, list):
+            return [
+                self.quote_decimals(item, [_item_schema(each, index) for each in models])
+                for index, item in enumerate(value)
+            ]
+        if isinstance(value, dict):
+            return {
+                name: self.quote_decimals(item, [_field_schema(each, name) for each in models])
+                for name, item in value.items()
+            }
+        return value
+
+    def _find_models(self, value: object, schemas: Collection[object]) -> list[Schema]:
+        kind = JSON_TYPES[type(value)]
+        # The members of a recursive union refer to the same definitions, which mustn't multiply.
+        variants = {id(each): each for schema in schemas for each in self.variants(schema)}
+        return [each for each in variants.values() if kind in each.get("type", kind)]
+
+
+def is_rounded(number: str) -> bool:
+    """Returns whether a JSON number has more digits than a float can hold."""
+    return Decimal(repr(float(number))) != Decimal(number)
 
 
 def _item_schema(array: Schema, index: int) -> object:

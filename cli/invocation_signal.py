@@ -5,7 +5,7 @@ import shlex
 import click
 
 from perdure.cli.admin_client import RawBody, path_to
-from perdure.cli.call_input import json_type
+from perdure.cli.call_input import find_long_numbers, json_type
 from perdure.cli.options import (
     CliContext,
     CommandWithNumbers,
@@ -13,7 +13,7 @@ from perdure.cli.options import (
     idempotency_key_option,
     identifier,
 )
-from perdure.cli.output import format_json, print_message
+from perdure.cli.output import format_json, print_message, print_warning
 
 
 @click.command(cls=CommandWithNumbers)
@@ -45,6 +45,8 @@ def signal(
     if value is not None and json_type(value) is None:
         quoted = shlex.quote(format_json(value))
         raise click.UsageError(f"{value!r} is not valid JSON. To send a string, write {quoted}")
+    if numbers := find_long_numbers(value or ""):
+        print_warning(f"the handler may round {numbers[0]}. Write a Decimal as a string")
     if reject is None:
         verb, body = "resolve", RawBody((value or "null").encode())
     else:

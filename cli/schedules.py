@@ -4,7 +4,6 @@ import json
 import tomllib
 from collections.abc import Iterable
 from datetime import date, datetime, time
-from decimal import Decimal
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.call_input import TOO_DEEP, check_input, fetch_handlers
 from perdure.cli.completion import complete_file
 from perdure.cli.errors import AdminApiError
+from perdure.cli.input_schema import is_rounded
 from perdure.cli.options import (
     CliContext,
     CommandGroup,
@@ -418,7 +418,7 @@ def _json(text: str) -> object:
 
 def _parse_float(text: str) -> float:
     number = float(text)
-    if Decimal(repr(number)) != Decimal(text):
+    if is_rounded(text):
         print_warning(f"{text} is rounded to {number}. Write a Decimal as a string")
     return number
 

@@ -213,6 +213,12 @@ def test_send_signal_and_attach(perdure):
     assert "has completed" in perdure(f"invocations signal {id} paid 1").err
 
 
+def test_signal_warns_of_a_number_that_may_be_rounded(perdure):
+    id = perdure("call Order/rounded/run --send").out.strip()
+    assert "may round" in perdure(f"invocations signal {id} tip 1.123456789012345678").err
+    assert "may round" not in perdure(f"invocations signal {id} paid 1").err
+
+
 def test_rejected_signal_fails_the_call(perdure):
     id = perdure("call Order/rejected/run --send --json").json["invocation_id"]
     perdure(f"invocations signal {id} paid --reject 'no funds'")

@@ -82,3 +82,19 @@ def test_other_names_are_sent_with_a_warning_if_unknown(function, value, warning
 def test_decimal_stays_exact(text):
     arguments = read_signature(quote).decode(encode(quote, f"amount={text}"))
     assert str(arguments["price"].amount) == text
+
+
+@pytest.mark.parametrize(
+    "words", [['{"amount": 1, "parts": [{"amount": N}]}'], ["amount=1", 'parts=[{"amount": N}]']]
+)
+def test_decimal_in_json_stays_exact(words):
+    text = "1.123456789012345678"
+    content = encode(quote, *(each.replace("N", text) for each in words))
+    assert read_signature(quote).decode(content)["price"].parts[0].amount == Decimal(text)
+
+
+def test_other_numbers_in_json_are_unchanged():
+    def measure(price: Price, ratio: float, label: float | str): ...
+
+    template = '{"price":{"amount":%s},"ratio":0.10000000000000001,"label":1.50}'
+    assert encode(measure, template % "1e-400").decode() == template % '"1e-400"'
