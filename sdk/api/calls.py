@@ -327,6 +327,9 @@ class CallOptions(Generic[P, R]):
         argument, headers = called.signature.encode(args, kwargs), self._headers
         argument = restore_set_order(attempt, argument, called.signature.decode)
         reader = definitions.find_reader(attempt, called, argument) if definitions else handler
+        if called is not handler:
+            with attempt.loop.hidden():
+                headers = {**headers, **sender_headers(called)}
         if attempt.payloads.codec is not None:
             argument, headers = encode_input(handler, attempt.payloads, argument, headers)
         request = commands.Request(

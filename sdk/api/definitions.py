@@ -5,6 +5,7 @@ This module is loaded only by programs that use ``@handler.previous``.
 
 import inspect
 import json
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
@@ -22,6 +23,7 @@ from perdure.proto.definition_stamps import (
     decode_stamp,
     encode_stamp,
 )
+from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.api.guard_names import find_guard_names, walk_code
 from perdure.sdk.api.inputs import UnreadableInput, declared_by, read_input
@@ -66,13 +68,16 @@ class Definitions:
         return chosen
 
     def choose_for_input(self, attempt: HandlerAttempt) -> Definition:
-        """Returns the newest definition that can read the input, or else the current one."""
+        """Returns the newest definition that reads the input best, or else the current one."""
+        lost = dict[Definition, int]()
         for definition in self.all:
             with suppress(TerminalError, UnreadableInput):
                 arguments = definition._read_input(attempt)
                 if definition is self._current or _reads_everything(definition, attempt, arguments):
-                    return definition
-        return self._current
+                    lost[definition] = self._count_lost_fields(definition, attempt, arguments)
+                    if not lost[definition]:
+                        break
+        return min(lost, key=lost.__getitem__, default=self._current)
 
     def choose_for_arguments(
         self, running: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -98,14 +103,33 @@ class Definitions:
                 definition.signature.signature.bind(*args, **kwargs)
                 candidates.append(definition)
         with caller.loop.hidden():  # validators and default factories must not affect the journal
-            accepting = (each for each in candidates if _accepts(each, args, kwargs))
-            return next(accepting, candidates[0] if candidates else self._current)
+            return min(
+                (each for each in candidates if _accepts(each, args, kwargs)),
+                key=lambda each: _count_ignored(each, each.signature.encode(args, kwargs)),
+                default=candidates[0] if candidates else self._current,
+            )
 
     def find_reader(self, caller: HandlerAttempt, called: Definition, payload: bytes) -> Definition:
         """Returns the definition that will run a call of ``called``, and so produce its result."""
-        newer = self.all[: self.all.index(called)]
+        if called is self._current:
+            return called
         with caller.loop.hidden():
-            return next((each for each in newer if _can_read(each, payload)), called)
+            readers = (each for each in self.all if _can_read(each, payload))
+            return min(readers, key=lambda each: _count_ignored(each, payload), default=called)
+
+    def _count_lost_fields(
+        self, definition: Definition, attempt: HandlerAttempt, arguments: dict[str, Any]
+    ) -> int:
+        """Counts the ignored fields of an input that was written for another signature.
+
+        Those of other requests don't count, or a stray field could keep new calls on old code.
+        """
+        sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
+        declarations = filter(None, (sent, attempt.start.declared_input))
+        if all(is_same(each, declared_by(self._current)) for each in declarations):
+            return 0
+        with attempt.loop.hidden():
+            return _count_ignored(definition, _read_payload(attempt), arguments)
 
     def _list_older(self, definition: Definition) -> str:
         return "\n".join(self.labels[each] for each in self.all[self.all.index(definition) + 1 :])
@@ -134,11 +158,13 @@ class Definitions:
             if best is not None and not (any(best.misfit) or doubtful or may_be_waiting):
                 continue
             try:
-                definition._read_input(attempt)
+                arguments = definition._read_input(attempt)
             except (TerminalError, UnreadableInput):
                 continue
             trial = await run_trial(attempt, partial(self._replay, definition))
-            trial = trial._replace(misfit=trial.misfit._replace(is_superseded=is_superseded))
+            lost_fields = self._count_lost_fields(definition, attempt, arguments)
+            misfit = trial.misfit._replace(is_superseded=is_superseded, lost_fields=lost_fields)
+            trial = trial._replace(misfit=misfit)
             if best is None or _is_better(trial, best, doubtful):
                 chosen, best = definition, trial
         return chosen
@@ -198,6 +224,33 @@ def _can_read(definition: Definition, payload: bytes) -> bool:
     except TerminalError:
         return False
     return True
+
+
+def _count_ignored(
+    definition: Definition, payload: bytes, arguments: dict[str, Any] | None = None
+) -> int:
+    """Counts the fields of ``payload`` that are missing from the arguments decoded from it."""
+    signature = definition.signature
+    if arguments is None:
+        arguments = signature.decode(payload)
+    try:
+        ignored = Counter(_list_fields(json.loads(payload)))
+        if not arguments:
+            return ignored.total() or int(not signature.arguments)  # a lone argument has no name
+        read = Counter(_list_fields(json.loads(signature.encode((), arguments))))
+    except (TypeError, ValueError):  # only JSON has fields
+        return 0
+    return (ignored - (read | Counter(arguments.keys()))).total()
+
+
+def _list_fields(value: object) -> Iterator[str]:
+    """Yields the names in a JSON value. Their depth depends on the number of parameters."""
+    if isinstance(value, dict):
+        yield from value
+        value = [*value.values()]
+    if isinstance(value, list):
+        for item in value:
+            yield from _list_fields(item)
 
 
 def _make_previous(current: Definition, function: Callable[..., Any]) -> Definition:

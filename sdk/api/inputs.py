@@ -77,8 +77,12 @@ def declared_by(handler: "Handler[..., Any]") -> str:
 
 @lru_cache(maxsize=4096)
 def sender_headers(handler: "Handler[..., Any]") -> Mapping[str, str]:
-    """Returns the header with which a send to a plain service declares its input."""
-    if handler.kind is not None or handler.service_name.startswith("perdure."):
+    """Returns the header with which a send to a plain service declares its input.
+
+    Any call with a previous signature has it too, so that the callee can choose its definition.
+    """
+    is_plain = handler.kind is None and not handler.service_name.startswith("perdure.")
+    if not (is_plain or handler.definition_name):
         return {}
     try:
         return {SENDER_HEADER: ":".join(declared_by(handler).split(":")[:2])}

@@ -40,6 +40,7 @@ class Misfit(NamedTuple):
     is_superseded: bool  # the invocation has already run on a newer definition
     skips_wait: bool  # an older definition waits where this code would act, or await something else
     unread_signals: int  # they reveal a wait that has been removed
+    lost_fields: int  # the input has them, but the signature no longer does
     has_failed: bool
 
 
@@ -95,6 +96,7 @@ async def run_trial(attempt: HandlerAttempt, main: Main) -> TrialResult:
         is_superseded=False,
         skips_wait=False,
         unread_signals=unread,
+        lost_fields=0,
         has_failed=not isinstance(trial.fault, RetryLater | PauseForPeople | None),
     )
     guards = trial.guards.uses() if trial.guards is not None else ()

@@ -321,6 +321,54 @@ def test_previous_definition_calls_a_previous_signature(
     assert (run.result, find_deletable()) == (age, {"old_1", "old_ship_1"})
 
 
+@pytest.mark.parametrize("target", ["Shop('b').ship({})", "Shop('b').ship.send({}).result()"])
+@pytest.mark.parametrize(
+    ("old", "new", "arguments", "age"),
+    [
+        ("a: int, b: int, dry_run: bool = False", "a: int, b: int", "1, 2, dry_run=True", 1),
+        ("a: int, b: int, dry_run: bool = False", "a: int, b: int", "1, 2", 0),
+        ("a: int, dry_run: bool = False", "a: int, trial: bool = False", "1, dry_run=True", 1),
+        ("dry_run: bool", "", "True", 1),
+        ("order: CountedOrder", "order: Order", "CountedOrder('tea', 2)", 1),
+    ],
+)
+def test_call_keeps_an_argument_that_the_callee_has_removed(
+    durable: Durable, releases: Releases, target: str, old: str, new: str, arguments: str, age: int
+) -> None:
+    call = f"await {target.format(arguments)}"
+    releases.load(_write_shop(call, old))
+    run = durable.start(releases.names["Shop"]("a").buy)
+    releases.load(_write_shop(call, new, old))
+    durable.advance(days=2)
+    assert run.result == age
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "arguments", "age"),
+    [
+        ("item: str, dry_run: bool = False", "item: str", ("tea", True), 1),
+        ("item: str, dry_run: bool = False", "item: str", ("tea",), 0),
+        ("orders: list[CountedOrder]", "orders: list[Order]", ([CountedOrder("tea", 2)],), 1),
+        ("order: Order", "order: Order, count: int = 1", (Order("tea"),), 0),
+    ],
+)
+def test_accepted_input_keeps_a_removed_argument(
+    durable: Durable, releases: Releases, old: str, new: str, arguments: tuple[Any, ...], age: int
+) -> None:
+    buy = releases.deploy((old, _OLD))
+    started = durable.start(buy, *arguments)
+    queued = durable.client.using(delay=86400).send(buy, *arguments)
+    releases.deploy((new, _OLD), (old, _OLD))
+    assert {releases.check(each).definition for each in (started, queued)} == {"old_1" * age}
+    durable.advance(days=3)
+    assert (started.result, queued.result()) == (age, age)
+
+
+def test_stray_field_does_not_select_old_code(durable: Durable, releases: Releases) -> None:
+    releases.deploy(("order: Order", "pass"), ("order: CountedOrder", "pass"))
+    assert durable.run("Shop/buy", {"item": "tea", "count": 1}).result == 0
+
+
 @pytest.mark.parametrize("call", ["ship('tea')", "ship.send('tea').result()"])
 def test_previous_signature_is_only_for_previous_definitions(
     durable: Durable, releases: Releases, call: str
