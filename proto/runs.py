@@ -42,6 +42,9 @@ KEEP_STATE = "keep state"
 RELOAD_STATE = "reload state"
 """The name of the journal entry after which a rerun fetches its unused lazy state again."""
 
+MIX_UP_MARKER = "results were mixed up"
+"""The name of a step that no code calls, so that every replay stops at it, in any release."""
+
 ANNOUNCEMENT_SUFFIX = " begins"
 """Follows the name of a ``once`` step in the journal entry that announces the step."""
 
@@ -59,6 +62,10 @@ MARKERS = (
 )
 """The steps that the SDK records for its own bookkeeping. They have no side effects."""
 
+USER_STEP_FIELD = 1006
+"""The field of a run command that flags a user's step whose name the SDK also uses."""
+
+_INTERNAL_NAMES = frozenset({*MARKERS, MIX_UP_MARKER, "now", "loop.time", "enqueued_at"})
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
@@ -142,6 +149,12 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 encode = msgspec.msgpack.encode
+
+
+def is_internal_name(name: str) -> bool:
+    """Returns whether the SDK records clock readings, guards or decisions as steps of this name."""
+    is_guard = name.startswith(("changed ", "unchanged "))
+    return is_guard or name in _INTERNAL_NAMES or name.endswith(ANNOUNCEMENT_SUFFIX)
 
 
 def decode_run(content: bytes) -> Run:

@@ -21,6 +21,7 @@ from typing import (
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from perdure.proto.runs import is_internal_name
 from perdure.sdk import strict_mode
 from perdure.sdk.api.middleware import around_steps, wrap_step
 from perdure.sdk.api.mistaken_attributes import MistakenAttribute
@@ -102,6 +103,7 @@ class Step(Generic[P, R]):
         self.options = options
         self.is_once = options.once is not None
         self.name = options.name or getattr(function, "__name__", "step")
+        self._has_internal_name = is_internal_name(self.name)
         self.scope = find_scope(function) if is_in_handler() else None
         self._origin = find_origin(function, self.scope)
         # Set if the function has implicit arguments to fingerprint, such as captured variables.
@@ -235,21 +237,21 @@ class Step(Generic[P, R]):
         if self.is_once:
             attempt.steps.announce(self.name)
         completion = journal.next_completion()
-        total, give_up_at_ms = self.options.retry.total, 0
-        if total is None:
+        if (total := self.options.retry.total) is None:
             command = commands.run(completion, self.name)
         else:
             command = commands.timed_run(completion, self.name, attempt.clock.now_ms())
         if self.options.at_most_once:
             command = commands.at_most_once(command)
+        if self._has_internal_name:
+            command = commands.as_user_step(command)
         if sagas is not None:
             command = sagas.mark(command)
         is_derived = journal.start is not None and journal.start.derived_at_ms
         if is_derived:
             command = self._add_digest(attempt, command)
         recorded = journal.add(command, "", fingerprint, self._origin)
-        if total is not None:
-            give_up_at_ms = _find_time_limit_ms(total, command, recorded)
+        give_up_at_ms = 0 if total is None else _find_time_limit_ms(total, command, recorded)
         result: StepResult[R] = StepResult(attempt.loop, completion)
         result.place, result.read_recorded = journal.last_place, self._read
         if len(attempt.loop.tasks) > 1:

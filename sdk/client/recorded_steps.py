@@ -8,19 +8,15 @@ from typing import Any, Generic, Literal, TypeVar
 import msgspec
 
 from perdure.core.limits import INSPECTION_PAGE_MAX
-from perdure.proto.runs import ANNOUNCEMENT_SUFFIX, MARKERS
+from perdure.proto.runs import is_internal_name
 from perdure.sdk.api.steps import Step
 from perdure.sdk.errors import TerminalError, UndecodablePayload
-from perdure.sdk.protocol.journal import MIX_UP_MARKER
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.custom_types import decode_custom
 from perdure.sdk.serialization.payloads import ENCRYPTED, decode_text
 
 R = TypeVar("R")
-# The SDK records clock readings, change guards and its own decisions in the same way as steps.
-_INTERNAL_NAMES = frozenset({*MARKERS, MIX_UP_MARKER, "now", "loop.time", "enqueued_at"})
-_GUARD_PREFIXES = ("changed ", "unchanged ")
 _READS_MAX = 3  # a handler may continue as new faster than its journal can be read
 
 
@@ -55,6 +51,7 @@ class _Entry(msgspec.Struct):
     appended_at: datetime
     name: str = ""
     completion_ids: tuple[int, ...] = ()
+    is_user_step: bool = False
     failure: _Failure | None = None
 
 
@@ -118,17 +115,13 @@ class StepReader:
         return [
             await self._read_step(call, outcomes.get(call.completion_ids))
             for call in calls
-            if self._is_selected(call.name)
+            if self._is_selected(call)
         ]
 
-    def _is_selected(self, name: str) -> bool:
-        if self._step is not None:
-            return name == self._step.name
-        return not (
-            name in _INTERNAL_NAMES
-            or name.startswith(_GUARD_PREFIXES)
-            or name.endswith(ANNOUNCEMENT_SUFFIX)
-        )
+    def _is_selected(self, call: _Entry) -> bool:
+        if is_internal_name(call.name) and not call.is_user_step:
+            return False
+        return self._step is None or call.name == self._step.name
 
     async def _read_step(self, call: _Entry, outcome: _Entry | None) -> RecordedStep[Any]:
         if outcome is None:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from perdure.core.host_names import HOST_HEADER
 from perdure.proto.frames import MessageType
-from perdure.proto.runs import ANNOUNCEMENT_SUFFIX
+from perdure.proto.runs import ANNOUNCEMENT_SUFFIX, USER_STEP_FIELD
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import wire
 
@@ -264,6 +264,11 @@ def at_most_once(command: Command) -> Command:
 def is_at_most_once(command: Command) -> bool:
     payload = command.payload
     return _AT_MOST_ONCE_FIELD in payload and (_AT_MOST_ONCE, 1) in wire.fields(payload)
+
+
+def as_user_step(command: Command) -> Command:
+    """Flags a step that could be mistaken for the SDK's own entry. Replays ignore the flag."""
+    return Command(_RUN, command.payload + wire.number(USER_STEP_FIELD, 1))
 
 
 def with_digest(command: Command, digest: bytes) -> Command:

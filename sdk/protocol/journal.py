@@ -19,7 +19,7 @@ from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
 from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.proto.rate_limits import RATE_LIMITED
-from perdure.proto.runs import DEFAULT_VALUES, Run, decode_run
+from perdure.proto.runs import DEFAULT_VALUES, MIX_UP_MARKER, Run, decode_run
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
@@ -50,8 +50,6 @@ _PROPOSAL_ACK = int(MessageType.PROPOSE_RUN_COMPLETION_ACK)
 _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 _FIRST_SIGNAL = 17  # lower ones are reserved
-# The name of a step that no code calls, so that every replay stops at it, even in older releases.
-MIX_UP_MARKER = "results were mixed up"
 _MIX_UP_STEP = describe(commands.run(0, MIX_UP_MARKER))
 _DEFAULTS_NAME = DEFAULT_VALUES.encode()
 _NAME_END_MAX = 32  # only a completion ID precedes that name in its command

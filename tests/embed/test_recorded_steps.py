@@ -92,6 +92,26 @@ def test_steps_have_their_outcomes(durable, is_encrypted, monkeypatch):
             started.steps()
 
 
+@pytest.mark.parametrize("name", ["now", "saga", "changed prices", "sale begins"])
+def test_step_may_share_its_name_with_an_internal_entry(durable, name):
+    service = Service("Namesakes", elsewhere=True)
+
+    @step(name=name)
+    async def namesake() -> str:
+        return "mine"
+
+    @service.handler
+    async def run() -> None:
+        now()
+        changed("prices")
+        await namesake()
+
+    durable.serve(App(service))
+    started = durable.client.send(run)
+    assert [(each.name, each.result) for each in started.steps()] == [(name, "mine")]
+    assert started.steps(namesake) == started.steps()
+
+
 def test_expired_journal_differs_from_one_without_steps(durable):
     delayed = durable.client.using(delay=60).send(order)
     assert delayed.steps() == []

@@ -3,6 +3,7 @@
 from typing import Any, Literal
 
 import msgspec
+from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
@@ -39,6 +40,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto import step_errors
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
+from perdure.proto.runs import USER_STEP_FIELD
 from perdure.proto.step_marks import MARK_BASE
 
 _Event = Literal["transient_error", "paused", "suspended"]
@@ -168,7 +170,10 @@ class Invocations(msgspec.Struct, kw_only=True):
 
 
 class JournalEntry(msgspec.Struct, kw_only=True):
-    """A journal entry without its payload."""
+    """A journal entry without its payload.
+
+    `is_user_step` marks a step whose name, such as `now`, the SDK also uses for its own entries.
+    """
 
     index: Count
     type: str
@@ -177,6 +182,7 @@ class JournalEntry(msgspec.Struct, kw_only=True):
     appended_at: Time
     name: Given[str] = UNSET
     completion_ids: Given[list[Count]] = UNSET
+    is_user_step: Given[bool] = UNSET
     signal_index: Given[Count] = UNSET
     signal_name: Given[str] = UNSET
     target: Given[str] = UNSET
@@ -426,6 +432,9 @@ def _add_content(document: JournalEntry, entry: Entry) -> None:
         ids = [getattr(message, name) for name in command.completion_fields]
         document.completion_ids = [id for id in ids if id] or UNSET
         _add_subject(document, message)
+        fields = UnknownFieldSet(message)
+        if any(fields[at].field_number == USER_STEP_FIELD for at in range(len(fields))):
+            document.is_user_step = True
 
 
 def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -> None:
