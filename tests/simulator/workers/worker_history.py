@@ -1,7 +1,7 @@
 """Records every execution of a step, and checks the guarantees for workers as each one starts.
 
-The exceptions are the windows in docs/python/execution.md#when-attempts-can-overlap. They are
-derived from the injected faults alone, never from what the product believes.
+The exceptions are the windows in docs/python/workers-reference.md#when-attempts-can-overlap.
+They are derived from the injected faults alone, never from what the product believes.
 """
 
 from collections import Counter
