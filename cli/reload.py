@@ -52,7 +52,7 @@ def reload(
     Reloads the workers of `perdure up FILE` or `perdure server FILE`, and every
     `perdure run --connect` that you started in this directory.
     """
-    from perdure.core.worker_group import WorkerFailed
+    from perdure.core.worker_process import WorkerFailed
     from perdure.sdk.serving.reload_checks import require_compatible
     from perdure.sdk.serving.reloading import (
         list_supervisor_checks,

@@ -11,14 +11,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
-import msgspec
-
 from perdure.core import limits
 from perdure.core.clock import Clock
 from perdure.core.retry import RestartBackoff
 from perdure.core.structured_logging import logger
 from perdure.core.supervisor_link import Report
-from perdure.core.worker_process import Show, WorkerProcess
+from perdure.core.worker_process import Show, WorkerFailed, WorkerProcess
 
 log = logger("handlers")
 
@@ -31,29 +29,6 @@ HANDLER_DRAINING_MAX = 4
 
 
 _backoff = partial(RestartBackoff, HANDLER_RESTART_MS_INITIAL, HANDLER_RESTART_MS_MAX)
-
-
-class WorkerFailed(Exception):
-    """A new worker failed to become ready. The message explains why."""
-
-
-class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for a worker: its shutdown grace period, when to recycle it, and what it serves."""
-
-    grace_s: float = limits.STEP_GRACE_MS / 1000
-    invocations_max: int | None = None
-    memory_bytes_max: int | None = None
-    only: tuple[str, ...] = ()  # the values of --only
-
-    def to_arguments(self) -> list[str]:
-        """Returns the equivalent command-line options for ``perdure run``."""
-        options = {
-            "grace": self.grace_s,
-            "only": ",".join(self.only) if self.only else None,
-            "max-invocations": self.invocations_max,
-            "max-memory": self.memory_bytes_max and f"{self.memory_bytes_max}B",
-        }
-        return [f"--{name}={value}" for name, value in options.items() if value is not None]
 
 
 class WorkerGroup:

@@ -31,6 +31,10 @@ _FINAL_READS = 64  # enough for a full pipe; a descendant that escaped may write
 _LAST_LINES = 20
 
 
+class WorkerFailed(Exception):
+    """A new worker failed to become ready. The message explains why."""
+
+
 class WorkerProcess:
     """A worker process. Start it with ``spawn`` or ``fork``, and then await ``watch``.
 

@@ -15,8 +15,9 @@ import msgspec
 from perdure.core import hash_seed
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
-from perdure.core.worker_process import Show, WorkerProcess
+from perdure.core.worker_group import WorkerGroup
+from perdure.core.worker_options import WorkerOptions
+from perdure.core.worker_process import Show, WorkerFailed, WorkerProcess
 
 if TYPE_CHECKING:
     from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo

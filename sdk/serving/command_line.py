@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from contextlib import AsyncExitStack
 from functools import partial
 from importlib.util import find_spec
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from perdure.core import hash_seed, structured_logging
 from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
@@ -27,7 +27,8 @@ from perdure.core.memory import parse_memory
 from perdure.core.output_queue import queue_stderr
 from perdure.core.supervisor_link import Report, SupervisorLink
 from perdure.core.variables import find_node_variables
-from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
+from perdure.core.worker_options import WorkerOptions
+from perdure.core.worker_process import WorkerFailed
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE, size_default_executor
@@ -41,6 +42,9 @@ from perdure.sdk.serving.program_version import name_of, version_of
 from perdure.sdk.serving.recycling import RecyclingEndpoint
 from perdure.web.exchange import Exchange
 from perdure.web.upgrade import CA_FILE_VARIABLE
+
+if TYPE_CHECKING:
+    from perdure.core.worker_group import WorkerGroup
 
 # The maximum number of concurrent requests per connection when workers share a port. A low limit
 # makes the server open more connections, which can be balanced more evenly across the workers.
@@ -322,8 +326,9 @@ def _worker_options(options: argparse.Namespace) -> WorkerOptions:
     )
 
 
-def _make_group(options: argparse.Namespace) -> WorkerGroup:
-    from perdure.sdk.serving import workers  # only the supervisor needs it
+def _make_group(options: argparse.Namespace) -> "WorkerGroup":
+    from perdure.core.worker_group import WorkerGroup  # only the supervisor needs these imports
+    from perdure.sdk.serving import workers
 
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     for name in ("connect", "name", "version"):
@@ -335,7 +340,7 @@ def _make_group(options: argparse.Namespace) -> WorkerGroup:
     return WorkerGroup(command, options.workers, options.grace, SystemClock(), outputs)
 
 
-async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
+async def _supervise(options: argparse.Namespace, group: "WorkerGroup") -> None:
     from perdure.sdk.serving import workers  # only the supervisor needs these imports
     from perdure.sdk.serving.reloading import accept_reloads
     from perdure.sdk.serving.seed_fetcher import SeedFetcher, check_program_while_waiting

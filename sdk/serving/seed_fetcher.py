@@ -16,7 +16,7 @@ from perdure.core import hash_seed
 from perdure.core.child_process import describe_exit, start_child
 from perdure.core.escaping import escape
 from perdure.core.hash_seed import HASH_SEED_MAX, HashSeed
-from perdure.core.worker_group import WorkerFailed
+from perdure.core.worker_process import WorkerFailed
 from perdure.sdk.serving.server_route import Refused, ServerRoute, is_from_ingress, refusal
 
 _PATH = "/perdure/connect/hash-seed"

@@ -13,7 +13,8 @@ import pytest
 from perdure.core import limits, worker_process
 from perdure.core.clock import SystemClock
 from perdure.core.supervisor_link import request_replacement
-from perdure.core.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerFailed, WorkerGroup
+from perdure.core.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
+from perdure.core.worker_process import WorkerFailed
 
 pytestmark = pytest.mark.slow
 
