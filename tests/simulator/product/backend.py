@@ -1,7 +1,7 @@
 """The interface through which the player reaches the system under test."""
 
 import random
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
@@ -38,6 +38,11 @@ class Backend(Protocol):
     @property
     def fault_count(self) -> int:
         """How many faults have made ``has_faults`` true."""
+        ...
+
+    @property
+    def thaws_ms(self) -> Sequence[int]:
+        """The times at which a frozen worker continued, according to ``clock.now_ms()``."""
         ...
 
     @property

@@ -92,6 +92,7 @@ class Cluster:
         self._loop = ProductLoop(dice.getrandbits(64))
         self.clock = SimClock(self._loop)
         self.faults: list[FaultWindow] = []
+        self.thaws_ms: list[int] = []
         is_drawn = dice.random() < _UPGRADE_SHARE
         self.is_upgrading = is_drawn if is_upgrading is None else is_upgrading
         self.upgraded_at: float | None = None
@@ -321,6 +322,7 @@ class Cluster:
                     self._loop.stop_owner(worker)
                     await self._wait_unless_healing(duration_s)
                     self._loop.continue_owner(worker)
+                    self.thaws_ms.append(self.clock.now_ms())
                 else:
                     self._sockets.cut.add(worker.name)
                     await self._wait_unless_healing(duration_s)

@@ -172,7 +172,11 @@ def named_hosts_are_respected(history: History) -> Verdicts:
 def paused_services_start_nothing(history: History) -> Verdicts:
     # A worker postpones the replay of an earlier attempt until its cancelled steps have stopped.
     stops = {(step.ended, step.invocation) for step in history.steps if not step.is_complete}
-    starts = sorted({(event.at, event.invocation) for event in history.find(Kind.ENTERED)} - stops)
+    # A frozen worker reads the attempts that were sent before the pause only when it continues.
+    entries = [
+        event for event in history.find(Kind.ENTERED) if event.at not in history.ledger.thaws
+    ]
+    starts = sorted({(event.at, event.invocation) for event in entries} - stops)
     starts += [(event.at, event.invocation) for event in history.find(Kind.ATTEMPTED)]
     starts += [(step.began, step.invocation) for step in history.steps]
     for pause in history.find(Kind.SERVICE_PAUSED):

@@ -133,6 +133,8 @@ class Ledger:
     skipped: dict[str, str] = field(default_factory=dict)
     # Whether they refused to rerun an invocation that would have attached to compensated work.
     has_refused_undone_work: bool = False
+    # The times at which a frozen worker continued.
+    thaws: list[float] = field(default_factory=list)
     at_end: dict[str, Record] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

@@ -76,8 +76,10 @@ async def _watch_upgrade(operator: Operator) -> None:
 
 
 def _note_faults(operator: Operator) -> None:
-    if operator.backend.has_faults:
-        operator.ledger.record(Kind.DISRUPTING)
+    backend, ledger = operator.backend, operator.ledger
+    if backend.has_faults:
+        ledger.record(Kind.DISRUPTING)
+    ledger.thaws = [(at_ms - ledger.origin_ms) / 1000 for at_ms in backend.thaws_ms]
 
 
 def _have_ended(records: dict[str, Record]) -> bool:

@@ -134,6 +134,7 @@ class SingleNode:
 
     has_faults = is_on_old_version = False
     fault_count = 0
+    thaws_ms = ()
     latency_s = 0.015
     new_name = ""
 
