@@ -1,8 +1,13 @@
 """The SQL that creates and fills an outbox table, for ``Outbox`` and for Django."""
 
 import re
+from collections.abc import Mapping
+
+from perdure.proto.outbox import OPTIONS, SendOptions, encode_headers
 
 TABLE = "perdure_outbox"
+IDEMPOTENCY_KEY = f"headers -> '{OPTIONS}' ->> 'idempotency_key'"
+"""The PostgreSQL expression for a row's idempotency key."""
 _CREATE = """create table if not exists {table} (
     id {id} primary key,
     handler text not null,
@@ -51,3 +56,8 @@ def insert_statement(quoted_table: str, dialect: str) -> str:
     # As text, the values bypass any JSON encoder that the application has given its driver.
     json = "cast(cast({} as text) as json)"
     return f"{start}) values ({{}}, {{}}, {json}, {json})"
+
+
+def headers_with_key(headers: Mapping[str, str], idempotency_key: str) -> str:
+    """Returns the ``headers`` column for a row that has an idempotency key."""
+    return encode_headers(headers, SendOptions(idempotency_key=idempotency_key))

@@ -14,7 +14,7 @@ from perdure.django.message_outbox import DjangoMessage
 from perdure.django.messages import Message, lane_of
 from perdure.django.outbox import DjangoOutbox, Entry
 from perdure.django.payloads import find_payloads
-from perdure.proto.outbox import OPTIONS, SendOptions, encode_headers
+from perdure.sdk.outbox.statements import IDEMPOTENCY_KEY, headers_with_key
 from perdure.sdk.serialization.codecs import codec_for
 
 
@@ -34,7 +34,7 @@ def write(database: str, id: str, entry: Entry) -> None:
         kind="task", target=entry.path, id=id, lane=lane, path="", body=body, headers={}
     )
     # The idempotency key lets ``get_result`` find the row, and later its invocation.
-    headers = encode_headers(entry.context, SendOptions(idempotency_key=id))
+    headers = headers_with_key(entry.context, id)
     outbox.insert(database, message_outbox.HANDLER, lane, message_outbox.encode(message), headers)
 
 
@@ -42,8 +42,8 @@ def find(database: str, id: str) -> Entry | None:
     """Returns the task with the given ID, or None if it isn't in the outbox table."""
     statement = (
         f"select handler, input::text from {outbox.table_of(database)} "
-        "where (handler = %s and key = %s) or (handler = %s and key = %s "
-        f"and headers -> '{OPTIONS}' ->> 'idempotency_key' = %s)"
+        "where (handler = %s and key = %s) "
+        f"or (handler = %s and key = %s and {IDEMPOTENCY_KEY} = %s)"
     )
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [outbox.HANDLER, id, message_outbox.HANDLER, lane_of(id), id])
