@@ -80,6 +80,8 @@ class ProductMachine(Machine):
         life.is_up = False
         if how == "stop":
             await life.run_inside(life.node.stop(is_clean=True))
+            for local in life.host.partitions:  # the monitor sees flushes only while a node is up
+                self.world.monitor.on_durable(life, local.processor)
         elif how == "power":
             self.sockets.cut.add(self.name)
         self.life = None
