@@ -2,9 +2,10 @@
 
 import asyncio
 import base64
-from collections.abc import Iterator
+import inspect
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from datetime import timedelta
 from types import ModuleType
 
@@ -29,6 +30,7 @@ from perdure import (
     resource,
     stream,
 )
+from perdure.testing import AsyncDurable
 
 
 @pytest.fixture
@@ -173,7 +175,7 @@ def test_fastapi_relays_an_encrypted_stream_and_lists_invocations(open_guide):
     asyncio.run(check())
 
 
-def test_web_application_is_tested_with_an_embedded_engine(open_guide, monkeypatch):
+def test_web_application_is_tested_with_the_fixtures_client(open_guide, monkeypatch):
     guide, web = open_guide("testing.md"), ModuleType("web")
     web.app, web.client = fastapi.FastAPI(), None
 
@@ -186,10 +188,16 @@ def test_web_application_is_tested_with_an_embedded_engine(open_guide, monkeypat
     async def place(id: str) -> str:
         return await web.client.call(Purchase(id).run)
 
-    guide.add_checkout()
-    names = {"Purchase": Purchase, "documents": guide.shop, "web": web, "order": {}}
-    asyncio.run(guide.run("ASGITransport", monkeypatch=monkeypatch, **names))
-    assert guide.placed.json() == "order 1"
+    names = {"pytest": pytest, "AsyncDurable": AsyncDurable, "AsyncIterator": AsyncIterator}
+    guide.run("ASGITransport", web=web, **names)
+    open_browser = asynccontextmanager(inspect.unwrap(guide.browser))
+
+    async def check():
+        async with AsyncDurable() as durable, open_browser(durable, monkeypatch) as browser:
+            durable.serve(Purchase)
+            assert (await browser.put("/orders/1")).json() == "order 1"
+
+    asyncio.run(check())
 
 
 def test_restate_sdk_publishes_to_a_stream(durable, open_guide):
