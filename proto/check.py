@@ -56,7 +56,7 @@ class StoredNames(msgspec.Struct, frozen=True, tag="names"):
 
 
 class RegisteredHandler(msgspec.Struct, frozen=True):
-    """The input that a handler accepts today. The fields are those of the admin API."""
+    """A handler's currently registered input, as reported by the admin API."""
 
     name: str
     # "none" if there is no input, and "*/*" if anything is allowed.
@@ -66,7 +66,7 @@ class RegisteredHandler(msgspec.Struct, frozen=True):
 
 
 class RegisteredService(msgspec.Struct, frozen=True, tag="service"):
-    """What a service's callers rely on. The fields are those of the admin API."""
+    """A service's public interface, as reported by the admin API."""
 
     name: str
     ty: str

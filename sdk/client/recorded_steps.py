@@ -63,7 +63,7 @@ class _Page(msgspec.Struct):
 
 
 class StepReader:
-    """Implements ``Started.steps``. ``get`` fetches a URL relative to that of the invocation."""
+    """Implements ``Started.steps``. ``get`` fetches a path under the invocation's URL."""
 
     def __init__(
         self, get: Callable[[str], Awaitable[bytes]], payloads: Payloads, step: object
