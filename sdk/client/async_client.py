@@ -31,7 +31,6 @@ from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UP
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import KeyMaker, is_automatic
-from perdure.proto.error_source import ID_HEADER, find_source, is_proxy_failure
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
@@ -45,13 +44,14 @@ from perdure.sdk.api.server_options import (
 )
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.loop_pools import LoopPools
+from perdure.sdk.client.responses import check_conclusive, find_own_run, is_unused, raise_for_status
 from perdure.sdk.client.retries import Retries
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
-from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
+from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.options import Duration, check_delay, to_seconds
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.payloads import Payloads, payloads_for
+from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.runtime.propagation import add_context, propagated
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -81,13 +81,6 @@ if TYPE_CHECKING:
     BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
-# Returned by a server that is temporarily unavailable.
-_UNAVAILABLE = (502, 503, 504)
-_REFUSED = (401, 403)
-# Rejections that don't reveal whether an earlier attempt was accepted.
-_INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
-_ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
-_PAGE_CHARACTERS_MAX = 200  # enough for the title of a proxy's error page
 _ENTROPY = SystemEntropy()
 
 
@@ -556,15 +549,15 @@ class Client:
                 response = self._explain(response)
             elif may_have_arrived:
                 if method != "GET" or wait_s is None:
-                    _check_conclusive(response)
-                if is_wait and method == "POST" and (run := _find_own_run(headers, response)):
+                    check_conclusive(response)
+                if is_wait and method == "POST" and (run := find_own_run(headers, response)):
                     method, path, body = "GET", f"/restate/invocation/{run}/attach", b""
                     headers = [each for each in headers if not each[0].startswith(b"content-")]
                     continue
             try:
-                return _checked(response, method, self.payloads)
+                return raise_for_status(response, method, self.payloads)
             except Unreachable:
-                may_have_arrived = may_have_arrived or not _is_unused(response)
+                may_have_arrived = may_have_arrived or not is_unused(response)
                 pause_s = retries.on_failure(response, clock.monotonic())
                 if pause_s is None or (may_have_arrived and not may_repeat):
                     raise
@@ -858,75 +851,3 @@ def _format_path(service: str, key: str | None, handler: str, verb: str, scope: 
 @lru_cache
 def _quote_name(name: str) -> str:
     return quote(name, safe="")
-
-
-def _is_unused(response: WholeResponse | StreamFailure) -> bool:
-    """Returns whether a request certainly failed before the server accepted it.
-
-    Such a request is safe to retry even if it isn't idempotent.
-    """
-    if isinstance(response, StreamFailure):
-        return response.kind in ("connect", "refused")
-    headers = dict(response.headers)
-    return headers.get(_ERROR_SOURCE) == b"ingress" and ID_HEADER not in headers
-
-
-def _check_conclusive(response: WholeResponse) -> None:
-    """Raises ``Unreachable`` if a retry was rejected before its idempotency key was checked.
-
-    An earlier attempt may have been accepted, so the caller mustn't conclude that it wasn't.
-    """
-    if response.status not in _INCONCLUSIVE:
-        return
-    source = find_source(dict(response.headers), response.body)
-    if source == "ingress" or (source == "proxy" and response.status != 429):  # 429 is retried
-        reason = _failure_in(response.status, response.body).message
-        raise Unreachable(f"the request may have arrived, but its retry was rejected: {reason}")
-
-
-def _find_own_run(request_headers: Headers, response: WholeResponse) -> str:
-    """Returns the ID of the run that a workflow's retried call conflicts with, or "" if none.
-
-    Such a call has no idempotency key, so the server can't tell that it is a retry.
-    """
-    if response.status != 409 or b"idempotency-key" in dict(request_headers):
-        return ""
-    return quote(dict(response.headers).get(ID_HEADER, b""), safe="")
-
-
-def _checked(
-    response: WholeResponse | StreamFailure, method: str, payloads: Payloads
-) -> WholeResponse:
-    """Returns a successful response unchanged, or raises the exception for a failed one."""
-    if isinstance(response, StreamFailure):
-        raise Unreachable(response.message)
-    status, headers = response.status, dict(response.headers)
-    if status < 300 and _ERROR_SOURCE not in headers:
-        return response
-    source, failure = find_source(headers, response.body), _failure_in(status, response.body)
-    # If a proxy doesn't implement PUT, signals fall back to POST.
-    if is_proxy_failure(status, source) and (method, status) != ("PUT", 501):
-        page = " ".join(failure.message.split())[:_PAGE_CHARACTERS_MAX] if response.body else ""
-        problem = f"the outcome is unknown, because a proxy responded with status {status}"
-        raise Unreachable(f"{problem}: {page}" if page else problem)
-    if status in _UNAVAILABLE and source != "invocation":
-        raise Unreachable(failure.message)
-    if b'"restate_code":"REQ0018"' in response.body and source != "invocation":
-        raise InvocationPaused(failure.message, headers.get(ID_HEADER, b"").decode())
-    if status in _REFUSED and source != "invocation":
-        raise AccessRefused(failure.message, code=failure.code)
-    raise payloads.decode_error(failure)
-
-
-def _failure_in(status: int, content: bytes) -> Failure:
-    """Parses an error response into a ``Failure``.
-
-    If the body isn't in the server's JSON error format, the whole body becomes the message.
-    """
-    try:
-        found = msgspec.json.decode(content)
-        metadata = {str(key): str(text) for key, text in (found.get("metadata") or {}).items()}
-        return Failure(int(found.get("code", status)), str(found["message"]), metadata)
-    except (msgspec.MsgspecError, KeyError, TypeError, AttributeError, ValueError):
-        text = content.decode(errors="replace") or f"the server responded with status {status}"
-        return Failure(status, text, {})
