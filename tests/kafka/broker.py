@@ -1,6 +1,7 @@
-"""A real Kafka broker for tests: one process of Java, with the jars that Maven brings."""
+"""A real Kafka broker for tests: a single Java process, with jars from Maven."""
 
 import base64
+import fcntl
 import os
 import shutil
 import subprocess
@@ -40,16 +41,21 @@ def find_jars() -> Path:
     for tool in ("java", "mvn"):
         if shutil.which(tool) is None:
             pytest.skip(f"a Kafka broker needs Java 17 and Maven, and {tool} is not installed")
-    done = _JARS / "done"
-    if not done.exists():
-        _JARS.mkdir(parents=True, exist_ok=True)
-        shutil.copy(_FOLDER / "pom.xml", _JARS)
-        command = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=lib"]
-        made = subprocess.run(command, cwd=_JARS, capture_output=True, text=True, check=False)
-        if made.returncode:
-            pytest.skip(f"Maven can't bring the jars of Kafka: {made.stdout[-500:]}")
-        done.touch()
+    _JARS.mkdir(parents=True, exist_ok=True)
+    with (_JARS / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # each pytest worker may need the jars at the same time
+        if not (done := _JARS / "done").exists():
+            _download_jars()
+            done.touch()
     return _JARS / "lib"
+
+
+def _download_jars() -> None:
+    shutil.copy(_FOLDER / "pom.xml", _JARS)
+    command = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=lib"]
+    made = subprocess.run(command, cwd=_JARS, capture_output=True, text=True, check=False)
+    if made.returncode:
+        pytest.skip(f"Maven can't download Kafka's jars: {made.stdout[-500:]}")
 
 
 class KafkaBroker:
