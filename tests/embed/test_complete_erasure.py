@@ -329,6 +329,13 @@ def test_rate_limit_of_a_scope_is_erased_and_its_rule_reported(durable: Durable)
     assert [MARKER in each for each in durable.client.erase(labels=LABEL).warnings] == [True]
 
 
+def test_misspelt_service_is_reported(durable: Durable) -> None:
+    start(durable, Customer(MARKER).finished, "batched")
+    report = durable.client.erase(objects=[Customer(MARKER), f"custmer/{MARKER}"])
+    unknown = [each for each in report.warnings if "no service" in each]
+    assert unknown == ["there is no service 'custmer': check its spelling"]
+
+
 def test_promise_for_a_workflow_that_has_not_started_is_erased(durable: Durable) -> None:
     start(durable, Review("r1").decide, MARKER, **LABEL)
     assert not durable.client.erase(labels=LABEL).kept_objects

@@ -114,6 +114,9 @@ async def erase(context: Context, request: Request) -> Erasure:
     traversal = Traversal(context, label, body.objects)
     count = await traversal.preview()
     found, failures = traversal.found, list[str]()
+    # This isn't an error, because an object's state outlives the removal of its service.
+    for service in {each.service for each in body.objects} - {*context.registry.registry.latest}:
+        found.warnings.add(f"there is no service {service!r}: check its spelling")
     redacted = {*found.workflow_keys}
     if not body.dry_run:
         # This comes first, because a repeated request can't find the keys of erased workflows.
