@@ -19,6 +19,7 @@ from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
 from perdure.cli.snapshot_destination import open_destination
 from perdure.cli.snapshot_pins import describe_pin, pin, unpin
+from perdure.core.clock import SystemClock
 from perdure.core.errors import (
     NewerSnapshotsExist,
     ObjectStoreRefused,
@@ -258,6 +259,8 @@ def restore(
     check_empty(folder.absolute())
     if not set_name and until_ms is None:
         set_name, until_ms = config.cluster.restore_set, config.cluster.restore_until
+    if until_ms is not None and until_ms > SystemClock().now_ms():
+        print_warning(f"{format_time(until_ms)} is in the future: check the time's UTC offset")
     backup = select_backup(store, set_name, until_ms)
     document, replays = backup.document, set_name is None or until_ms is not None
     check_members(document)
@@ -492,8 +495,6 @@ def _read_increments(
 
 
 def _throttled_progress(prefix: str = "") -> Callable[[str], None]:
-    from perdure.core.clock import SystemClock
-
     clock = SystemClock()
     due_ms = 0
 

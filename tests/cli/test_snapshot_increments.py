@@ -171,6 +171,12 @@ def test_going_back_in_time_needs_accepted_loss(machine: Machine) -> None:
     assert machine.take_over().source_lsns[0] == SET_LSN + 2
 
 
+@pytest.mark.parametrize("year", [2000, 2100])
+def test_future_time_gets_a_warning(machine: Machine, year: int) -> None:
+    done = machine.run("restore", "--dry-run", "--until", f"{year}-01-01T00:00:00Z")
+    assert (done.code, "is in the future" in done.err) == (0, year == 2100)
+
+
 def test_leftover_settings_do_not_rewind_a_later_restore(machine: Machine) -> None:
     machine.chain.append()
     machine.chain.append()
