@@ -1,6 +1,7 @@
 """``perdure invocations``: inspects and manages invocations."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TypedDict, Unpack, cast
 
 import click
@@ -49,7 +50,15 @@ from perdure.cli.options import (
     confirm_option,
     identifier,
 )
-from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_error, print_message
+from perdure.cli.output import (
+    emit_facts,
+    emit_rows,
+    emit_table,
+    plain,
+    print_error,
+    print_message,
+    print_warning,
+)
 from perdure.cli.streams import read_stream
 from perdure.cli.unstarted_promises import purge_promises
 from perdure.core.durations import format_duration
@@ -679,7 +688,12 @@ def rerun(
     given["force"] = "true" if force else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
+    original: Document = {}
+    with suppress(AdminApiError):  # A rerun doesn't need the permission to look.
+        original = context.client.get(path_to("/perdure/invocations", invocation_id))
     document = context.client.request("PATCH", path, query=query).document
+    if earlier := original.get("rerun_as"):
+        print_warning(f"{invocation_id} was already rerun as {earlier}, and is now running again")
     context.emit(document, lambda: click.echo(plain(document.get("new_invocation_id"))))
 
 

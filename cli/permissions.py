@@ -61,7 +61,7 @@ PERMISSIONS = {
     "invocations pause": "`act`",
     "invocations purge": "`act`",
     "invocations purge-journal": "`act`",
-    "invocations rerun": "`act`",
+    "invocations rerun": "`act`, optionally `look`",
     "invocations resume": "`act`",
     "invocations retry": "`act`",
     "invocations signal": "`complete`",

@@ -63,6 +63,7 @@ def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAd
 
 def test_rerun_passes_force_to_the_node(terminal: Terminal, admin: FakeAdminServer) -> None:
     path = "/invocations/inv_1/restart-as-new?from_entry=0&force=true"
+    admin.documents["GET", "/perdure/invocations/inv_1"] = (403, {"message": "forbidden"})
     admin.documents["PATCH", path] = (200, {"new_invocation_id": "inv_2"})
     done = terminal.type("invocations", "rerun", "inv_1", "--force", "--admin-url", admin.url)
     assert (done.code, done.out.strip()) == (0, "inv_2")

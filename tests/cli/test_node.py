@@ -329,6 +329,16 @@ def test_restart_as_new(shop: Shop) -> None:
     assert "no step or call named 'missing'" in refused.err
 
 
+def test_second_rerun_warns_about_the_first(shop: Shop) -> None:
+    old = shop.send("/Greeter/greet", "Ada")
+    shop.wait_status(old, "completed")
+    first, second = (shop.type("invocations", "rerun", old) for _ in range(2))
+    assert "already" not in first.err
+    assert f"already rerun as {first.out.strip()}" in second.err
+    for rerun in (first, second):
+        shop.wait_status(rerun.out.strip(), "completed")
+
+
 def test_interrupt_needs_a_step_rather_than_an_index(shop: Shop) -> None:
     refused = shop.type("invocations", "rerun", "inv_1", "--interrupt", "--from", "1")
     assert (refused.code, "--from-step" in refused.err) == (exit_codes.USAGE, True)
