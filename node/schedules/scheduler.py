@@ -337,6 +337,8 @@ class Scheduler:
             self._declare_timer.start(_DECLARED_RETRY_S, self.on_catalogue_change)
         else:
             self._from_code.difference_update(removed)
+            for name in removed:
+                log.info("schedule.undeclared", schedule=name)
 
     def _is_paused_deliberately(self, name: str) -> bool:
         row = self._store.schedules.get(schedule_key(name))

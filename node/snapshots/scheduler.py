@@ -95,6 +95,8 @@ SNAPSHOT_SETS_READ_MS = 60_000
 SNAPSHOT_REGISTERS_READ_MS = 60_000
 # How long a requested set waits for one that another node is taking.
 SNAPSHOT_BUSY_WAIT_MS = 15_000
+# A new set normally displaces the oldest one, and perhaps one whose pin has ended.
+ROUTINE_DELETIONS_MAX = 2
 # Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
 # How often to test the store's conditional writes, which some stores silently ignore.
@@ -810,7 +812,11 @@ class SnapshotScheduler:
         if replaces_newest or series.is_extra:
             kept += 1  # The new set doesn't take the place of the oldest.
         await self.pins.update(self._recent)
+        before = sum(not each.is_extra for each in self.sets)
         await self._delete_sets(OldSets(kept))
+        deleted = before - sum(not each.is_extra for each in self.sets)
+        if deleted > ROUTINE_DELETIONS_MAX:
+            log.warning("snapshots.history.shortened", deleted=deleted, retain=self.retain)
         return pinned_by(newest_sets(self.sets, kept))
 
     async def _delete_sets(self, sweep: OldSets) -> None:

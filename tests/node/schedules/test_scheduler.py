@@ -156,7 +156,7 @@ def test_clock_that_is_set_back_plans_anew() -> None:
     play(main)
 
 
-def test_code_declares_schedules() -> None:
+def test_code_declares_schedules(caplog: pytest.LogCaptureFixture) -> None:
     async def main(led: Led) -> None:
         await asyncio.sleep(1)
         led.catalogue = catalogue("0 9 * * MON-FRI Europe/Berlin")
@@ -171,7 +171,9 @@ def test_code_declares_schedules() -> None:
         led.scheduler.on_catalogue_change()
         assert led.row("Worker/go") is None
 
-    play(main)
+    with caplog.at_level("INFO", "perdure"):
+        play(main)
+    assert caplog.text.count("schedule.undeclared") == 1
 
 
 async def deploy(led: Led, schedule: str | None) -> None:

@@ -175,6 +175,18 @@ def test_snapshot_of_later_leader_is_kept(is_single_node: bool) -> None:
     play(body)
 
 
+@pytest.mark.parametrize("retain", [2, 5])
+def test_lowered_retention_is_logged(retain: int, caplog: pytest.LogCaptureFixture) -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        scheduler = await harness.open(retain=5)
+        for _ in range(5):
+            await scheduler.create()
+        await harness.reopen(retain=retain).create()
+
+    play(body)
+    assert ("snapshots.history.shortened" in caplog.text) == (retain == 2)
+
+
 def test_idle_partition_does_not_hold_the_log() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open(retain=2)
