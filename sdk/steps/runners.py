@@ -44,7 +44,13 @@ async def run_attempt(
     if not inspect.iscoroutine(value):
         return value
     if has_limits or step.is_once:
-        return await attempt.run_in_task(_await(attempt, _hold_result(attempt, value)))
+        work = _hold_result(attempt, value)
+        try:
+            return await attempt.run_in_task(_await(attempt, work))
+        finally:
+            if not attempt.is_left_running and inspect.getcoroutinestate(work) == "CORO_CREATED":
+                work.close()  # or Python would warn that they were never awaited
+                value.close()
     return await _await(attempt, value)
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 import threading
+import warnings
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -28,6 +29,7 @@ from perdure import (
 )
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX, STEP_THREADS_MAX
 from perdure.embed.engine import Embedded
+from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.testing import Durable
 
 _WAIT_S = 30  # reached only if a test fails
@@ -458,3 +460,24 @@ def test_progress_has_a_size_limit() -> None:
     current_step().progress(largest)
     with pytest.raises(ValueError, match="1,025 bytes, which exceeds the limit"):
         current_step().progress(largest + "x")
+
+
+def test_step_that_is_stopped_before_it_starts_leaves_no_unawaited_coroutine(
+    service: Service, durable: Durable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(StepAttempt, "start_clock", lambda attempt: attempt.stop(TimeoutError()))
+
+    @step(timeout=_WAIT_S, retry=_ONCE)
+    async def export() -> None:
+        raise AssertionError("it should not have started")
+
+    @service.handler
+    async def run() -> bool:
+        with pytest.raises(StepFailed) as failure:
+            await export()
+        return failure.value.caused_by(TimeoutError)
+
+    durable.serve(service)
+    with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
+        assert durable.run(run).result
+    assert [str(each.message) for each in caught] == []
