@@ -11,6 +11,7 @@ from functools import cache, partial
 from typing import Any
 from weakref import ref
 
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.stdlib_patches import Job, job_wrappers, thread_observers
@@ -28,6 +29,11 @@ _INHERITED: tuple[ContextVar[Any], ...] = (
 )
 # These packages share their threads between callers, such as steps and a web framework's views.
 _POOL_PACKAGES = ("anyio.", "concurrent.futures.")
+_OUTLIVED = (
+    "a thread of step %s kept running after the step timed out or was cancelled, so its work may "
+    "be repeated or miss its compensation. Put blocking calls directly in a `def` step, which "
+    "perdure waits for"
+)
 
 
 @cache
@@ -56,8 +62,12 @@ def _note_starter(thread: Any) -> None:
 
 def _run_with(values: list[Any], function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     tokens = [each.set(value) for each, value in zip(_INHERITED, values, strict=True)]
+    step = running_step.get()
+    was_wanted = step is not None and not step._should_stop
     try:
         return function(*args, **kwargs)
     finally:
+        if step and was_wanted and step._should_stop and step._is_over:
+            _log.warning(_OUTLIVED, step.name)
         for token in tokens:
             token.var.reset(token)

@@ -117,6 +117,31 @@ def test_invocation_ends_after_its_cancelled_async_step(service: Service) -> Non
         assert events == ["cleaned up"]
 
 
+def test_thread_that_outlives_its_async_step_logs_a_warning(
+    service: Service, release: threading.Event, caplog: pytest.LogCaptureFixture
+) -> None:
+    started = threading.Event()
+
+    def block() -> None:
+        started.set()
+        release.wait(_WAIT_S)
+
+    @step
+    async def charge() -> None:
+        await asyncio.to_thread(started.clear)
+        await asyncio.to_thread(block)
+
+    @service.handler
+    async def run() -> None:
+        await charge()
+
+    with Embedded(None, service) as engine:
+        cancel_once_started(engine, run, started)
+        assert "kept running" not in caplog.text
+        release.set()
+        wait_for(lambda: "charge kept running" in caplog.text)
+
+
 def test_retry_after_a_timeout_waits_for_the_previous_thread(service: Service) -> None:
     events, retried = list[str](), threading.Event()
 
