@@ -14,6 +14,7 @@ from perdure.sdk.api.schedule_shorthands import to_schedule
 from perdure.sdk.api.schedules import Schedule, schedule_text
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.options import Duration
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.propagation import add_context
 from perdure.sdk.serialization.codec_interface import BINARY, JSON
@@ -130,7 +131,11 @@ class Schedules:
         await self._client._admin().fetch("DELETE", _path_of(name), b"", {}, may_repeat=False)
 
     async def _put(self, name: str, body: bytes) -> None:
-        await self._client._admin().request("PUT", _path_of(name), body, {"content-type": JSON})
+        path = _path_of(name)
+        content = await self._client._admin().request("PUT", path, body, {"content-type": JSON})
+        outcome = msgspec.json.decode(content)
+        if outcome["change"] != "unchanged" and not outcome["next"]:
+            _log.warning("schedule %s won't run, because none of its times is in the future", name)
 
     def _encode(
         self, timing: object, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any]

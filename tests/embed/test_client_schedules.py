@@ -80,6 +80,16 @@ def test_runs_receive_the_arguments_and_context(durable, is_encrypted, request):
     assert ("secret" in str(admin(durable, "GET", "/perdure/schedules/bill"))) != is_encrypted
 
 
+def test_schedule_without_a_future_time_logs_a_warning(durable, caplog):
+    schedules, soon = durable.client.schedules, Schedule(at=durable.now + timedelta(hours=1))
+    schedules.create("early", soon, upload, b"")
+    durable.advance(hours=2)
+    schedules.create("early", soon, upload, b"")
+    assert "won't run" not in caplog.text
+    schedules.create("late", soon, upload, b"")
+    assert "schedule late won't run" in caplog.text
+
+
 def test_list_follows_pages(monkeypatch):
     monkeypatch.setattr("perdure.sdk.client.schedules.PAGE_ROWS", 2)
 
