@@ -62,6 +62,10 @@ def raise_for_status(
         raise Unreachable(response.message)
     status, headers = response.status, dict(response.headers)
     if status < 300 and _ERROR_SOURCE not in headers:
+        # Only a handler's result or a stream can be HTML. Anything else is a proxy's own page.
+        is_page = ID_HEADER not in headers and b"text/html" in headers.get(b"content-type", b"")
+        if is_page and b"stream-next-offset" not in headers:
+            raise Unreachable("the outcome is unknown, because a proxy responded with a web page")
         return response
     source, failure = find_source(headers, response.body), _parse_failure(status, response.body)
     # If a proxy doesn't implement PUT, signals fall back to POST.

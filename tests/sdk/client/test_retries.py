@@ -72,6 +72,15 @@ def test_proxy_error_leaves_the_outcome_unknown(scripted, status, body):
     assert client.requests == client.requests[:1] * 3
 
 
+def test_maintenance_page_is_not_a_success(scripted):
+    html = (b"content-type", b"text/html; charset=utf-8")
+    run = scripted((0, WholeResponse(200, [html], b"Back soon"))).sync.invocation(count, "inv_1")
+    for request in (run.result, run.cancel, lambda: run.signal("paid", 990)):
+        with pytest.raises(Unreachable, match="web page"):
+            request()
+    assert scripted((0, WholeResponse(200, [html, ID], b"[7]"))).sync.call(count) == [7]
+
+
 @pytest.mark.parametrize(
     "response",
     [
