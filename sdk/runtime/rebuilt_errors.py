@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Any, cast
 
 from perdure.sdk.errors import StepFailed
+from perdure.sdk.serialization.responses import read_response, write_excerpt
 
 # Larger arguments and attributes are omitted, so that failures stay small.
 _VALUE_CHARACTERS_MAX = 2_000
@@ -28,9 +29,12 @@ class RebuiltError(Exception):
 
 
 def encode_state(error: BaseException) -> str:
-    """Serializes an exception's arguments and public attributes, as far as they are plain data."""
+    """Serializes an exception's plain arguments and public attributes, and its HTTP response."""
     state = vars(error) | {"args": list(error.args)}
-    return json.dumps({k: v for k, v in state.items() if not k.startswith("_") and _is_plain(v)})
+    kept = {k: v for k, v in state.items() if not k.startswith("_") and _is_plain(v)}
+    if excerpt := write_excerpt(state.get("response"), _VALUE_CHARACTERS_MAX):
+        kept["_response"] = excerpt.decode("latin-1")  # retry policies read its status
+    return json.dumps(kept)
 
 
 def rebuild_error(failure: StepFailed, state: str) -> StepFailed:
@@ -48,6 +52,9 @@ def rebuild_error(failure: StepFailed, state: str) -> StepFailed:
         except TypeError:
             continue  # the class is final, or needs arguments
         attributes = json.loads(state)
+        if excerpt := attributes.pop("_response", None):
+            response = attributes["response"] = read_response(excerpt.encode("latin-1"))
+            attributes["request"] = attributes["_request"] = response.request  # a property in httpx
         object.__setattr__(error, "args", attributes.pop("args", [failure.exception_message]))
         vars(error).update(vars(failure) | attributes, step_failure=failure)
         return error

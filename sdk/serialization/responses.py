@@ -73,15 +73,24 @@ def with_responses(codec: Codec, declared: type[Any] | None = None) -> Codec:
         if kind.__name__ != "Response" or not is_response(kind):
             return codec.record(value)
         content = _write(value)
-        return content, _read(content)
+        return content, read_response(content)
 
     def decode(data: bytes) -> Any:
-        found = _read(data) if data.startswith(HTTP_RESPONSE) else codec.decode(data)
+        found = read_response(data) if data.startswith(HTTP_RESPONSE) else codec.decode(data)
         if declared is not None and type(found) is not declared:
             raise ValueError(f"expected a Response from {_find_library(declared)}")
         return found
 
     return codec._replace(record=record, decode=decode)
+
+
+def write_excerpt(response: Any, body_bytes_max: int) -> bytes | None:
+    """Serializes a response without cookies, redirects or an unread body. None for other values."""
+    if (library := _find_library(type(response))) is None:
+        return None
+    head, body = _head_of(response, library), vars(response).get("_content") or b""
+    head.cookies, head.headers = [], [h for h in head.headers if h[0].lower() != "set-cookie"]
+    return b"%s%s\n%s" % (HTTP_RESPONSE, msgspec.json.encode(head), body[:body_bytes_max])
 
 
 def _find_library(kind: Any) -> _Library | None:
@@ -94,26 +103,25 @@ def _find_library(kind: Any) -> _Library | None:
 def _write(response: Any) -> bytes:
     library = _find_library(type(response))
     assert library is not None, "redirects have responses of the same library"
-    body = response.content or b""
-    head = (
-        _head_of_requests(response) if library == "requests" else _head_of_httpx(response, library)
-    )
+    body, head = response.content or b"", _head_of(response, library)
     head.history = [_write(each) for each in response.history]
     return b"%s%s\n%s" % (HTTP_RESPONSE, msgspec.json.encode(head), body)
 
 
-def _read(content: bytes) -> Any:
+def read_response(content: bytes) -> Any:
     line, _, body = content.removeprefix(HTTP_RESPONSE).partition(b"\n")
     head = msgspec.json.decode(line, type=_Head)
     make = _make_for_requests if head.library == "requests" else _make_for_httpx
     response = make(import_module(head.library), head, body)
     response.encoding, response.elapsed = head.encoding, head.elapsed
-    response.history = [_read(each) for each in head.history]
+    response.history = [read_response(each) for each in head.history]
     setattr(response, _RECORDED, True)
     return response
 
 
-def _head_of_requests(response: Any) -> _Head:
+def _head_of(response: Any, library: _Library) -> _Head:
+    if library != "requests":
+        return _head_of_httpx(response, library)
     return _Head(
         "requests",
         response.status_code,

@@ -4,7 +4,9 @@ import asyncio
 import json
 import ssl
 
+import httpx
 import pytest
+import requests
 from pydantic import TypeAdapter
 
 from perdure import Retry, Saga, Service, StepFailed, TerminalError, current_step, step
@@ -73,6 +75,26 @@ def test_rejection_is_handed_over_after_three_attempts(durable, fail, kind):
 def test_attributes_are_restored(durable):
     _, errors = call_tool(durable, lambda: throw(UnknownOrder(order=71)))
     assert {(e.order, e.caused_by(UnknownOrder)) for e in errors} == {(71, True)}
+
+
+@pytest.mark.parametrize(
+    ("content", "kept"), [(b"\xff" * 9000, 2000), ([b"busy"], 0)], ids=["long", "unread"]
+)
+def test_httpx_response_is_restored(durable, content, kept):
+    request = httpx.Request("GET", "http://shop/", headers={"authorization": "secret"})
+    headers = {"Retry-After": "3", "Set-Cookie": "session=secret"}
+    response = httpx.Response(503, headers=headers, content=content, request=request)
+    error = call_tool(durable, response.raise_for_status, Everything())[1][-1]
+    assert (error.response.status_code, error.response.headers["retry-after"]) == (503, "3")
+    assert (error.request.url, error.response.content) == (request.url, b"\xff" * kept)
+    assert "secret" not in str({**error.request.headers, **error.response.headers})
+
+
+def test_requests_response_is_restored(durable):
+    response = requests.Response()
+    response.status_code = 503
+    _, errors = call_tool(durable, response.raise_for_status, Everything(), requests.HTTPError)
+    assert {each.response.status_code for each in errors} == {503}
 
 
 @pytest.mark.parametrize("kind", [ConnectionError, Exception, AttributeError])

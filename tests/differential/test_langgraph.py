@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import date
 from typing import Annotated, TypedDict
 
+import httpx
 import pytest
 from fastmcp import Client, FastMCP
 from langchain.agents import create_agent, middleware
@@ -530,6 +531,16 @@ def test_retry_policy(side, error):
         raise error("no luck")
 
     return catching(error, running(make_graph(work, retry_policy=QUICKLY)))
+
+
+@pytest.mark.parametrize("status", [404, 503])
+@agrees(ignoring=["failed"])
+def test_retry_policy_reads_the_http_status(side, status):
+    def work(state, runtime):
+        side.effect(state["name"], runtime.execution_info.node_attempt)
+        httpx.Response(status, request=httpx.Request("GET", "http://shop")).raise_for_status()
+
+    return catching(httpx.HTTPStatusError, running(make_graph(work, retry_policy=QUICKLY)))
 
 
 @each_kind
