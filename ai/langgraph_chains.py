@@ -37,23 +37,29 @@ def wrap_model(chain: Chain, wrap: Callable[[BaseChatModel], Chain]) -> Chain:
     raise LookupError(f"it starts with a {type(chain).__name__}")
 
 
-def with_legacy(chain: Chain, build_legacy: Callable[[], Any]) -> Chain:
-    """Returns a chain that switches to another sequence in invocations from earlier releases."""
+def with_legacy(chain: Chain, build_legacy: Callable[[], Any], check: Callable[[], None]) -> Chain:
+    """Returns a chain that switches to another sequence in invocations from earlier releases.
+
+    ``check`` is called whenever the chain is used.
+    """
     if not isinstance(chain, RunnableSequence):
-        return _Versioned(default=chain, build_legacy=build_legacy)
+        return _Versioned(default=chain, build_legacy=build_legacy, check=check)
     # The result must still be a sequence, because LangChain flattens those. An extra level would
     # change the order in which concurrent chains reach their steps.
     parser = RunnableSequence(*chain.steps[1:]) if chain.middle else chain.last
     return RunnableSequence(
         _Versioned(default=chain.first, build_legacy=lambda: build_legacy().first),
-        _Versioned(default=parser, build_legacy=lambda: build_legacy().last),
+        _Versioned(default=parser, build_legacy=lambda: build_legacy().last, check=check),
     )
 
 
 class _Versioned(DynamicRunnable[Any, Any]):
     default: Any
     build_legacy: Callable[[], Chain]
+    check: Callable[[], None] | None = None
 
     def _prepare(self, config: RunnableConfig | None = None) -> tuple[Chain, RunnableConfig]:
+        if self.check is not None:
+            self.check()
         chain = self.build_legacy() if is_legacy_invocation() else self.default
         return chain, ensure_config(config)

@@ -25,6 +25,7 @@ from perdure.ai.langgraph_responses import (
     load_message,
 )
 from perdure.ai.model_requests import request_model, retry_after
+from perdure.ai.output_defaults import check_output_type
 from perdure.ai.refusals import is_outage
 from perdure.core.clock import SystemClock
 from perdure.sdk.errors import OutsideStep
@@ -114,7 +115,7 @@ class DurableModel(BaseChatModel):
                 error,
             )
             return with_tool()
-        return with_legacy(wrapped, with_tool)
+        return with_legacy(wrapped, with_tool, partial(check_output_type, schema, find_user_code()))
 
     @property
     def _serialized(self) -> dict[str, Any]:

@@ -66,6 +66,7 @@ except ImportError as failure:
 from perdure.ai.event_packing import pack_events
 from perdure.ai.mcp_labels import find_recorded_labels
 from perdure.ai.model_requests import RequestPolicy
+from perdure.ai.output_defaults import check_output_type
 from perdure.ai.refusals import has_final_status, is_bad_response, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
@@ -198,6 +199,10 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return await super().wrap_tool_execute(ctx, **options)
         with calling_tool(ctx, options["call"].tool_name):
             return await super().wrap_tool_execute(ctx, **options)
+
+    async def after_output_validate(self, ctx: RunContext[AgentDepsT], **options: Any) -> Any:
+        check_output_type(options["output_context"].output_type, self._location)
+        return await super().after_output_validate(ctx, **options)
 
     async def _model_request_stream_operation(self, params: Any) -> Any:
         result = await capture_events(super()._model_request_stream_operation, params)

@@ -45,7 +45,16 @@ class Field(NamedTuple):
 
 def scan_factories(hint: Any) -> bool:
     """Adds a type's factories to ``factory_codes``, and returns whether it has any at any depth."""
-    parts, seen, has_factories = [hint], set[int](), False
+    fields = [each for kind in classes_in(hint) for each in fields_of(kind) if each.factory]
+    for field in fields:
+        if code := getattr(getattr(field.factory, "func", field.factory), "__code__", None):
+            factory_codes.add(code)
+    return bool(fields)
+
+
+def classes_in(hint: Any) -> Iterator[Any]:
+    """Yields the classes in a type, including those of nested fields."""
+    parts, seen = [hint], set[int]()
     for part in parts:
         origin = get_origin(part)
         if id(part) in seen or origin is ClassVar:
@@ -60,11 +69,7 @@ def scan_factories(hint: Any) -> bool:
             # Pydantic knows local and generic types, but may not have resolved quoted ones yet.
             parts += [each.annotation for each in _pydantic_fields(part).values()]
             parts += types_of_fields(part).values()
-            for factory in (each.factory for each in fields_of(part) if each.factory):
-                has_factories = True
-                if code := getattr(getattr(factory, "func", factory), "__code__", None):
-                    factory_codes.add(code)
-    return has_factories
+            yield part
 
 
 def is_clock_or_random(factory: object) -> bool:

@@ -162,6 +162,20 @@ def test_streamed_structured_output(side):
     return main
 
 
+@reports("Ticket.opened", "perdure.now")
+def test_clock_default_in_output(side):
+    class Ticket(BaseModel):
+        title: str
+        opened: date = Field(default_factory=date.today)
+
+    model = make_model(side, "anthropic").with_structured_output(Ticket)  # reported
+
+    async def main(name):
+        return (await model.ainvoke(script(structured(title=name)))).title
+
+    return main
+
+
 @agrees(ignoring=["failed"])
 def test_invalid_output_with_include_raw(side):
     model = make_model(side, "anthropic").with_structured_output(Review, include_raw=True)

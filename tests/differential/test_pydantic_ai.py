@@ -2,9 +2,10 @@
 
 import asyncio
 import json
+import uuid
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 from pydantic_ai import (
     Agent,
     BinaryContent,
@@ -25,8 +26,9 @@ from pydantic_ai.models.fallback import FallbackModel
 from tests.differential.harness import agrees, reports
 from tests.differential.provider import altered, call, failing, script, structured, truncated
 from tests.differential.pydantic_models import make_model
+from tests.differential.steps import echo
 
-from perdure import Retry, current_step, step
+from perdure import Retry, current_step, step, uuid4
 from perdure.ai.pydantic_ai import Durable
 
 pytestmark = pytest.mark.slow
@@ -145,6 +147,31 @@ def test_rich_tool_results(side):
 @agrees
 def test_structured_output(side, api, mode):
     return ask(make_agent(side, api, output_type=mode(Order)), structured(customer="NAME", cents=5))
+
+
+@reports("Ticket.id", "perdure.uuid4")
+def test_random_default_in_output(side):
+    class Ticket(BaseModel):
+        id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+    capabilities = side.pick([], [Durable()])  # reported
+    agent = Agent(make_model(side.model_url, "chat"), name="desk", capabilities=capabilities)
+    return ask(agent, structured(response=[{}]), output_type=list[Ticket])
+
+
+@agrees
+def test_deterministic_default_in_output(side):
+    class Ticket(BaseModel):
+        title: str
+        id: uuid.UUID = Field(default_factory=side.pick(uuid.uuid4, uuid4))
+
+    agent = make_agent(side, output_type=Ticket)
+
+    async def main(name):
+        ticket = (await agent.run(script(structured(title=name)))).output
+        return await echo(str(ticket.id)) == str(ticket.id)
+
+    return main
 
 
 @agrees
