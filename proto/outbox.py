@@ -43,6 +43,8 @@ class SendOptions(
     is_base64: bool = False
     # The sender's declaration of the input. See ``input_declarations.py``.
     declaration: str = ""
+    # The ID of the invocation whose step wrote the row, which may hold the call's unique key.
+    sender: str = ""
     # Present if an earlier release must not run the call.
     needs_0_9: msgspec.Raw = msgspec.Raw()
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected
+from perdure.engine.commands.apply_version import OUTBOX_SUCCESSORS
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import accept, describe_existing
@@ -24,7 +25,7 @@ from perdure.engine.invocations.shared_calls import (
 )
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failure
+from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failure, SourceKind
 from perdure.engine.tables.unique import KeyHolder, OnConflict
 
 CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own unique key: use send")
@@ -38,7 +39,12 @@ def accept_unique_call(
     If the key is free, the call acquires it, unless the call is rejected. If the key is taken, the
     call joins or replaces the holder. A holder that awaits a call with its own key gets an error.
     """
-    store = context.store
+    store, source = context.store, command.source
+    sender = caller = source.invocation if source.kind in FROM_SERVICES else None
+    if source.kind == SourceKind.SUBSCRIPTION and store.apply_version >= OUTBOX_SUCCESSORS:
+        # An outbox row can name any sender, so the sender isn't stored as the call's parent.
+        sender = source.invocation
+        command = replace(command, source=replace(source, invocation=None))
     known = find_joined(store, command.id)
     if known is None and store.invocations.get(command.id) is not None:
         known = command.id
@@ -51,12 +57,12 @@ def accept_unique_call(
         if isinstance(outcome, Rejected):
             return outcome
         store.unique.put(options.group, KeyHolder(shared))
-    elif command.sink is not None and _is_from(command, holder.invocation):
+    elif command.sink is not None and caller == holder.invocation:
         _send_id(context, options, command.id)
         context.send(command.sink.caller, encode_completion(command.sink, CALLS_ITSELF))
         return Accepted(0, command.id)
     else:
-        shared = _resolve_conflict(context, command, options, holder)
+        shared = _resolve_conflict(context, command, options, holder, sender)
     record_call(context, command, options, shared)
     _send_id(context, options, shared)
     add_caller(context, shared, command.sink or options.notified)
@@ -69,7 +75,11 @@ def accept_unique_call(
 
 
 def _resolve_conflict(
-    context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
+    context: ApplyContext,
+    command: Invoke,
+    options: CoalescingOptions,
+    holder: KeyHolder,
+    sender: InvocationId | None,
 ) -> InvocationId:
     """Chooses or creates the invocation for a call whose unique key is taken, and returns its id.
 
@@ -82,7 +92,7 @@ def _resolve_conflict(
     """
     store = context.store
     # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.
-    is_own = _is_from(command, holder.invocation)
+    is_own = sender == holder.invocation
     replaces = options.on_conflict == OnConflict.REPLACE and not is_own
     if holder.successor is not None:
         if not replaces:
@@ -121,10 +131,6 @@ def _repeat(
     elif command.sink is not None:
         context.send(command.sink.caller, encode_completion(command.sink, existing.result))
     return replace(existing, is_repeat=True, invocation=shared)
-
-
-def _is_from(command: Invoke, shared: InvocationId) -> bool:
-    return command.source.kind in FROM_SERVICES and command.source.invocation == shared
 
 
 def _send_id(context: ApplyContext, options: CoalescingOptions, shared: InvocationId) -> None:

@@ -8,7 +8,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import hash_parts, key_partition_key, source_record_uuid
-from perdure.core.ids import make_invocation_id
+from perdure.core.ids import make_invocation_id, parse_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.notifications import input_entry
@@ -119,7 +119,12 @@ class RecordCalls:
             # duplicates forever, because their invocation reports only one of their completions.
             era = None
         command = self._make(callee, record, headers, era, options, flow)
-        return self._add_options(command, callee, headers, record.value or b"", options.sent_at_ms)
+        body = record.value or b""
+        command = self._add_options(command, callee, headers, body, options.sent_at_ms)
+        if options.sender and command.coalescing and command.coalescing.on_conflict:
+            source = Source(SourceKind.SUBSCRIPTION, parse_invocation_id(options.sender), self._id)
+            return msgspec.structs.replace(command, source=source)
+        return command
 
     def _make(
         self,

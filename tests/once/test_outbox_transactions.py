@@ -20,6 +20,7 @@ from perdure import (
     Outbox,
     OutsideStep,
     Service,
+    Unique,
     create_outbox_table,
     create_step_table,
     outbox_table,
@@ -192,6 +193,29 @@ def test_once_step_sends_once_despite_crashes(make_engine, connect, durable, lib
         assert run.result is None
         durable.advance(minutes=1)
         assert [each.status for each in durable.client.list(handler=confirm)] == ["succeeded"]
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+@pytest.mark.parametrize("replace", [True, False])
+def test_once_step_sends_its_own_successor(connect, durable, is_declared, replace):
+    create_step_table(connect)
+    shop, key = Service("OutboxShop"), Unique("acme", replace=replace)
+    options = {} if is_declared else {"unique": key}
+
+    @step(once=connect)
+    def close_batch(db, left: int) -> None:
+        if left:
+            outbox.using(**options).send(db, close_accounts, left - 1)
+
+    @shop.handler(unique=key if is_declared else None)
+    async def close_accounts(left: int) -> None:
+        await close_batch(left)
+        await asyncio.sleep(60)
+
+    durable.serve(shop)
+    durable.client.using(**options).send(close_accounts, 2)
+    durable.advance(minutes=5)
+    assert [each.status for each in durable.client.list()] == ["succeeded"] * 3
 
 
 @pytest.mark.parametrize("driver", SYNC)
