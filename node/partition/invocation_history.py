@@ -185,17 +185,18 @@ class InvocationHistory:
     def __init__(self, since_ms: int) -> None:
         self.since_ms = since_ms
         self.handlers: dict[tuple[str, str, str], HandlerHistory] = {}
+        self._next_sweep_ms = 0
 
     def add(self, ended: EndedInvocation) -> HandlerHistory:
         """Records a finished invocation and returns its handler's history."""
         index = (ended.service, ended.handler, ended.deployment)
-        history = self.handlers.get(index) or self._add_handler(index)
+        history = self.handlers.get(index) or self._add_handler(index, ended.at_ms)
         history.add(ended)
         return history
 
     def add_flag(self, index: tuple[str, str, str], at_ms: int) -> None:
         """Counts a run that has left a saga incomplete."""
-        history = self.handlers.get(index) or self._add_handler(index)
+        history = self.handlers.get(index) or self._add_handler(index, at_ms)
         history.fine.interval_at(at_ms).flagged += 1
         history.coarse.interval_at(at_ms).flagged += 1
 
@@ -213,10 +214,22 @@ class InvocationHistory:
         )
         return durations[len(durations) // 2] if durations else 0
 
-    def _add_handler(self, index: tuple[str, str, str]) -> HandlerHistory:
+    def _add_handler(self, index: tuple[str, str, str], at_ms: int) -> HandlerHistory:
+        if len(self.handlers) >= HISTORY_HANDLERS_MAX and at_ms >= self._next_sweep_ms:
+            self._drop_expired(at_ms)
         if len(self.handlers) >= HISTORY_HANDLERS_MAX:
             index = OTHERS
-        return self.handlers.setdefault(index, HandlerHistory())
+        return self.handlers.get(index) or self.handlers.setdefault(index, HandlerHistory())
+
+    def _drop_expired(self, now_ms: int) -> None:
+        """Drops the entries that have been unused for a day, such as those of old deployments."""
+        self._next_sweep_ms = now_ms + COARSE_MS
+        start_ms = now_ms - COARSE_MS * COARSE_COUNT
+        self.handlers = {
+            index: history
+            for index, history in self.handlers.items()
+            if any(history.coarse.since(start_ms))
+        }
 
     def forget_examples(self) -> None:
         """Discards the sampled steps and the lists of slowest invocations, but keeps the totals.

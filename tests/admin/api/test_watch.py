@@ -210,6 +210,15 @@ def test_history_of_many_handlers_is_bounded() -> None:
     assert steps[1].count == 50
 
 
+def test_entries_unused_for_a_day_make_room_in_the_history() -> None:
+    history, hour_ms = InvocationHistory(0), 3_600_000
+    for number in range(HISTORY_HANDLERS_MAX):
+        history.add(ended(1, 1, handler=str(number)))
+    history.add(ended(2 * hour_ms, 1, handler="0"))
+    history.add(ended(25 * hour_ms, 1, handler="new"))
+    assert [handler for _, handler, _ in history.handlers] == ["0", "new"]
+
+
 def test_history_names_slow_and_failed(server: RunningNode) -> None:
     refused = server.send("/Probe/refuse/send")
     server.wait_status(refused, "completed")
