@@ -68,8 +68,10 @@ def raise_for_status(
             raise Unreachable("the outcome is unknown, because a proxy responded with a web page")
         return response
     source, failure = find_source(headers, response.body), _parse_failure(status, response.body)
-    # If a proxy doesn't implement PUT, signals fall back to POST.
-    if is_proxy_failure(status, source) and (method, status) != ("PUT", 501):
+    # A proxy's redirect or 404 says nothing about the invocation, which may be running.
+    is_misrouted = source == "proxy" and (status < 400 or status == 404)
+    has_fallback = method == "PUT" and status in (404, 501)  # signals then use POST
+    if (is_misrouted or is_proxy_failure(status, source)) and not has_fallback:
         page = " ".join(failure.message.split())[:_PAGE_CHARACTERS_MAX] if response.body else ""
         problem = f"the outcome is unknown, because a proxy responded with status {status}"
         raise Unreachable(f"{problem}: {page}" if page else problem)

@@ -72,6 +72,27 @@ def test_proxy_error_leaves_the_outcome_unknown(scripted, status, body):
     assert client.requests == client.requests[:1] * 3
 
 
+@pytest.mark.parametrize("status", [301, 302, 404])
+def test_misrouted_request_is_not_the_handlers_failure(scripted, status):
+    client = scripted((0, page(status))).sync
+    for request in (
+        client.invocation(count, "inv_1").result,
+        lambda: client.lookup(Count("a").run),
+    ):
+        with pytest.raises(Unreachable):
+            request()
+    with pytest.raises(TerminalError):
+        scripted((0, WholeResponse(status, [ID], b""))).sync.call(count)
+
+
+@pytest.mark.parametrize("status", [404, 501])
+def test_signal_is_posted_if_a_proxy_rejects_put(scripted, status):
+    client = scripted((0, page(status)))
+    with pytest.raises(Unreachable, match=f"status {status}"):
+        client.sync.invocation(count, "inv_1").signal("paid")
+    assert len(client.requests) == 2  # the POST isn't retried
+
+
 def test_maintenance_page_is_not_a_success(scripted):
     html = (b"content-type", b"text/html; charset=utf-8")
     run = scripted((0, WholeResponse(200, [html], b"Back soon"))).sync.invocation(count, "inv_1")
