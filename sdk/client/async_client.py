@@ -42,7 +42,8 @@ from perdure.sdk.api.server_options import (
     check_unique_header,
     warn_of_call_options,
 )
-from perdure.sdk.api.unique import Unique
+from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
+from perdure.sdk.api.unique import SENDER_ID_HEADER, Unique
 from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.responses import check_conclusive, find_own_run, is_unused, raise_for_status
 from perdure.sdk.client.retries import Retries
@@ -56,7 +57,7 @@ from perdure.sdk.runtime.propagation import add_context, propagated
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
-from perdure.sdk.steps.current_step import awaiting_invocation
+from perdure.sdk.steps.current_step import awaiting_invocation, find_starter, running_step
 from perdure.web.buffered_response import Timeout, WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.connection_pool import HttpClient
@@ -816,6 +817,10 @@ class ClientCall:
         headers, is_send = {**self._headers, **own_headers}, verb != "call"
         if is_send:
             headers |= sender_headers(handler)
+            is_unique = handler.options.unique is not None or UNIQUE_HEADER in headers
+            # A job that sends its own successor must not join or cancel itself.
+            if is_unique and (step := running_step.get() or find_starter()):
+                headers[SENDER_ID_HEADER] = step.invocation_id
         if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
             del headers["idempotency-key"]
         path = _format_path(handler.service_name, key, handler.name, verb, self._scope)
