@@ -320,7 +320,8 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     wanted = _read_schedules(file, is_pruning=prune)
     _check_inputs(context, wanted.values())
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
-    surplus = [str(row["name"]) for row in known if row["name"] not in wanted] if prune else []
+    unlisted = [row for row in known if row["name"] not in wanted]
+    surplus = [str(row["name"]) for row in unlisted] if prune else []
     # Validate every schedule with a dry run first, so that an error in the file changes nothing.
     changes = {
         name: context.client.request(
@@ -339,8 +340,23 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
         {"schedules": [{"name": name, "change": change} for name, change in rows]},
         lambda: emit_table(["SCHEDULE", "CHANGE"], map(list, rows)),
     )
+    if not prune:
+        created = [wanted[name] for name, change in rows if change == "created"]
+        _warn_of_renames(created, unlisted)
     if dry_run:
         print_message("Nothing was changed.")
+
+
+def _warn_of_renames(created: list[Document], unlisted: list[Document]) -> None:
+    """Warns if a new schedule may be a renamed one, which would then run under both names."""
+    calls = {fields.get("call") for fields in created}
+    active = {row["call"]: row["name"] for row in unlisted if row["status"] == "active"}
+    for call, name in active.items():
+        if call in calls:
+            print_warning(
+                f"{name!r} isn't in the file, but also calls {call}. If you renamed it, "
+                "remove it with `perdure schedules remove`"
+            )
 
 
 def _check_inputs(context: CliContext, definitions: Iterable[Document]) -> None:

@@ -79,6 +79,9 @@ def test_file_says_what_there_is(terminal: Terminal, node: RunningNode, tmp_path
     assert "bad hour" in wrong.err
     file.write_text(FILE[: FILE.index('["launch')])
     assert apply("--prune").table[1:] == [["nightly", "unchanged"], ["launch/2090", "removed"]]
+    file.write_text(file.read_text().replace("nightly", "renamed"))
+    assert "'nightly' isn't in the file, but also calls Probe/echo" in apply().err
+    assert "isn't in the file" not in apply().err
 
 
 def test_mistakes_have_advice(terminal: Terminal, tmp_path: Path) -> None:
