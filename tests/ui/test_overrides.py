@@ -39,6 +39,8 @@ def test_refused_rerun_can_be_forced(visitor, running):
     page.get_by_role("link", name="Rerun started").wait_for()
     assert override.count() == 0
     _expect_one_refusal(visitor)
+    page.reload()
+    page.get_by_text("Rerun as", exact=True).wait_for()
 
 
 def test_rerun_into_a_compensated_block_cannot_be_forced(visitor, running):
