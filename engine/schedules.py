@@ -191,6 +191,13 @@ def has_run(row: Schedule, planned_ms: int) -> bool:
     return any(first <= planned_ms <= last for first, last in row.ran)
 
 
+def may_have_run(row: Schedule, planned_ms: int) -> bool:
+    """Like ``has_run``, but also true of times whose span may have been discarded."""
+    if len(row.ran) >= SCHEDULE_SPANS_MAX and row.created_at_ms <= planned_ms < min(row.ran)[0]:
+        return True
+    return has_run(row, planned_ms)
+
+
 def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | OperatorResult:
     """Adds runs to a schedule at an operator's request.
 

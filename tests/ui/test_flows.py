@@ -573,3 +573,16 @@ def test_pages_work_by_keyboard(visitor: Visitor, running: RunningShop) -> None:
     page.get_by_role("table", name="All").wait_for()
     page.keyboard.press("]")
     page.locator("tr:has(.status.bad) a.target:focus").wait_for()
+
+
+def test_backfill_reports_skipped_runs(visitor: Visitor) -> None:
+    page = visitor.open("schedules/stocktaking")
+    # A real schedule would need two minutes to outgrow its history.
+    run = {"planned_at": "2026-01-05", "status": "skipped", "reason": "it may have run already"}
+    page.route("**/backfill", lambda route: route.fulfill(json={"runs": [run]}))
+    page.get_by_role("button", name="Backfill").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("From").fill("2026-01-05")
+    dialog.get_by_label("To", exact=True).fill("2026-01-06")
+    dialog.get_by_role("button", name="Run").click()
+    assert run["reason"] in dialog.get_by_role("alert").inner_text()

@@ -36,6 +36,7 @@ from perdure.engine.commands.commands import (
     ScheduleCommand,
     StartRuns,
 )
+from perdure.engine.schedules import may_have_run
 from perdure.engine.tables.schedules import (
     Definition,
     Overlap,
@@ -379,7 +380,32 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
     own = Overlap(row.definition.overlap)
     overlap = Overlap.ALLOW if own is Overlap.ALLOW else Overlap.QUEUE_ALL
     overlap = OVERLAPS[body.overlap] if body.overlap else overlap
-    return await _start(context, name, row, planned, (RunCause.BACKFILL, overlap))
+    skipped = _skip_forgotten(context, name, row, planned)
+    planned = [each for each in planned if each not in skipped]
+    started = await _start(context, name, row, planned, (RunCause.BACKFILL, overlap))
+    return Runs(sorted([*skipped.values(), *started.runs], key=lambda run: run.planned_at))
+
+
+def _skip_forgotten(
+    context: Context, name: str, row: Schedule, planned: list[int]
+) -> dict[int, Run]:
+    """Returns a skipped run for each time that a backfill might otherwise repeat.
+
+    The engine recognizes a repeated run by its entry in the history or by its retained invocation.
+    Once both are gone, a run that succeeded looks the same as one that an overlap prevented.
+    """
+    if not planned or row.run_count < SCHEDULE_RUNS_KEPT:
+        return {}
+    history = context.gateway.store(key_partition_key(name)).schedule_runs
+    retention_ms = _changes(context).calls.make(name, row, planned[0]).completion_retention_ms
+    reason = "it may have run already: to force it, backfill a copy whose `until` is in the past"
+    return {
+        each: Run(planned_at=format_time(each), status="skipped", cause="backfill", reason=reason)
+        for each in planned
+        if each + retention_ms <= context.clock.now_ms()
+        and may_have_run(row, each)
+        and history.get(schedule_key(name), run_suffix(each)) is None
+    }
 
 
 async def _start(

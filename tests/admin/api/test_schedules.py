@@ -107,6 +107,37 @@ def test_backfill_runs_missed_times_one_after_the_other(server: RunningNode) -> 
     }
 
 
+@pytest.mark.slow
+def test_backfill_does_not_repeat_a_forgotten_run(
+    server: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def backfill(at: str) -> dict[str, Any]:
+        response = server.admin("POST", path("frequent", "/backfill"), {"from": at, "to": at})
+        (run,) = response.json()["runs"]
+        return run
+
+    def retain(duration: str) -> None:
+        change = {"journal_retention": duration}
+        assert server.admin("PATCH", "/services/Probe", change).status == 200
+
+    put(server, "frequent", cron="* * * * * *", overlap="allow")
+    history = ended(server, "frequent", 2)
+    first, second = [run["planned_at"] for run in history if "ended_at" in run][:2]
+    monkeypatch.setattr("perdure.admin.api.triggers.schedules.SCHEDULE_RUNS_KEPT", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_KEPT", 1)
+        patch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_TRIM_COUNT", 1)
+        wait_for(lambda: runs(server, "frequent"), lambda found: found[-1]["planned_at"] > first)
+    retained = backfill(first)
+    retain("1ms")
+    forgotten, missed = backfill(second), backfill("2020-01-01T00:00:00Z")
+    retain("1d")
+    server.admin("DELETE", path("frequent"))
+    assert retained["invocation_id"] in [run.get("invocation_id") for run in history]
+    assert forgotten["status"] == "skipped" and "may have run already" in forgotten["reason"]
+    assert "invocation_id" in missed
+
+
 def test_workflow_has_a_key_for_each_run(server: RunningNode) -> None:
     call = "Flow/{planned-at}/run"
     put(server, "flows", call=call, input=None, cron="0 2 * * *", overlap="allow")

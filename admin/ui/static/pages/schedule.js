@@ -88,9 +88,14 @@ function Run({ of }) {
 function Backfill({ target, onClose, onDone }) {
   const [from, setFrom] = useState("");
   const [to, setTo] = useState("");
-  const act = () => send("POST", `${target}/backfill`, { from, to }).then(onDone);
+  async function act() {
+    const { runs } = await send("POST", `${target}/backfill`, { from, to });
+    onDone();
+    const skipped = runs.filter((/** @type {any} */ run) => run.status === "skipped");
+    if (skipped.length > 0) throw new Error(`Skipped ${skipped.length} of ${runs.length} runs, starting with ${skipped[0].planned_at} (${skipped[0].reason}).`);
+  }
   return html`<${FormDialog} title="Backfill" button="Run" onSubmit=${act} onClose=${onClose}>
-    <p class="muted">All runs that were scheduled in this date range will start now, one after another.</p>
+    <p class="muted">The runs that were missed in this date range will start now, one after another.</p>
     <div class="options"><${Field} title="From" type="date" required value=${from} set=${setFrom} /><${Field} title="To" type="date" required value=${to} set=${setTo} /></div>
   <//>`;
 }
