@@ -187,8 +187,8 @@ SERVICE_PAUSES = 9
 """The cluster rules can pause a service or a handler, whose invocations then leave their pools."""
 WHOLE_OUTBOXES = 9
 """A subscription can serve a whole outbox table, and a removed one hands over its rows."""
-STEP_SUCCESSORS = 9
-"""The holder of a unique key can send its own successor through a client or an outbox."""
+OUTBOX_SUCCESSORS = 9
+"""The holder of a unique key can send its own successor through an outbox."""
 RECORDED_WAITS = 9
 """An invocation's row can record a wait at which the invocation didn't suspend."""
 

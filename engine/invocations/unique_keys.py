@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected
-from perdure.engine.commands.apply_version import STEP_SUCCESSORS
+from perdure.engine.commands.apply_version import OUTBOX_SUCCESSORS
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.admission import accept, describe_existing
@@ -29,7 +29,6 @@ from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failu
 from perdure.engine.tables.unique import KeyHolder, OnConflict
 
 CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own unique key: use send")
-_FROM_OUTSIDE = (SourceKind.INGRESS, SourceKind.SUBSCRIPTION)
 
 
 def accept_unique_call(
@@ -42,8 +41,8 @@ def accept_unique_call(
     """
     store, source = context.store, command.source
     sender = caller = source.invocation if source.kind in FROM_SERVICES else None
-    if source.kind in _FROM_OUTSIDE and store.apply_version >= STEP_SUCCESSORS:
-        # A request or an outbox row can name any sender, so it isn't stored as the call's parent.
+    if source.kind == SourceKind.SUBSCRIPTION and store.apply_version >= OUTBOX_SUCCESSORS:
+        # An outbox row can name any sender, so the sender isn't stored as the call's parent.
         sender = source.invocation
         command = replace(command, source=replace(source, invocation=None))
     known = find_joined(store, command.id)

@@ -36,12 +36,11 @@ from perdure.engine.commands.apply_version import (
     HOST_QUEUES,
     LABELS,
     REUSABLE_WORKFLOWS,
-    STEP_SUCCESSORS,
     TIMED_KEYS,
 )
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
-from perdure.engine.tables.invocations import Result, Source
+from perdure.engine.tables.invocations import Result
 from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
 from perdure.node.access.caller import ANONYMOUS, UNAUTHENTICATED, Caller
 from perdure.node.access.permissions import Permission
@@ -480,7 +479,6 @@ class IngressApplication:
         if has_options or command.host or command.coalescing or command.flow or route.reusable_kind:
             has_options |= command.coalescing is not None and command.coalescing.on_conflict > 0
             self._check_versions(command, route)
-            command = self._drop_unsupported_sender(command)
         pending: PendingCall | PendingSend
         if call.is_send:
             track = self._track if bulk is None else bulk.track
@@ -518,15 +516,6 @@ class IngressApplication:
             )
         if route.reusable_kind:
             self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
-
-    def _drop_unsupported_sender(self, command: Invoke) -> Invoke:
-        """Removes a call's sender if the partition would mistake it for the call's parent."""
-        if command.source.invocation is not None:
-            try:
-                self._gateway.check_version(STEP_SUCCESSORS, "successors sent by steps")
-            except NotImplementedHere:
-                return msgspec.structs.replace(command, source=Source(command.source.kind))
-        return command
 
     def _needs_claim(self, call: Call, command: Invoke) -> bool:
         """Returns whether a call's idempotency key must be reserved in advance.

@@ -9,14 +9,11 @@ from functools import lru_cache
 from typing import Protocol
 from urllib.parse import parse_qsl
 
-from msgspec.structs import replace
-
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.host_names import HOST_HEADER
-from perdure.core.ids import IdError, parse_invocation_id
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.pools.scopes import ScopeError, check_scope
 from perdure.engine.tables.invocations import (
@@ -56,7 +53,6 @@ _NOT_FORWARDED = frozenset(
         PRIORITY_HEADER,
         QUERY_HEADER,
         HOST_HEADER,
-        unique.SENDER_ID_HEADER,
     }
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
@@ -143,8 +139,6 @@ def make_invoke(
     )
     if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
         made = unique.claim_key(made, route.handler, fields, request.body)
-        if sender := fields.get(unique.SENDER_ID_HEADER):
-            made = replace(made, source=_parse_sender(sender))
     if route.call_options is not None or not OPTION_HEADERS.isdisjoint(fields):
         return calls.add_options(made, route, fields, request.body, clock.now_ms())
     return made
@@ -183,13 +177,6 @@ def _source(kind: int, entropy: Entropy) -> Source:
     # A second run of a workflow is an error for its caller. The random number distinguishes it from
     # a command that was appended twice.
     return Source(SourceKind.INGRESS, request=entropy.bits(_REQUEST_BITS))
-
-
-def _parse_sender(sender: str) -> Source:
-    try:
-        return Source(SourceKind.INGRESS, parse_invocation_id(sender))
-    except IdError as error:
-        raise BadRequest(f"{unique.SENDER_ID_HEADER} is invalid: {error}") from error
 
 
 def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

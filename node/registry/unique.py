@@ -27,8 +27,6 @@ from perdure.proto.templates import Identity, Template, TemplateValues
 
 METADATA = "perdure.unique"
 HEADER = "x-perdure-unique"
-SENDER_ID_HEADER = "x-perdure-sender-id"
-"""Names the invocation whose step made a send. If it holds the key, the send runs afterwards."""
 NEEDS_UPGRADE = "unique keys can't be used until all nodes run release 0.6.0 or later"
 
 _GROUP_BYTES = 16

@@ -4,7 +4,6 @@ import msgspec
 
 METADATA = "perdure.unique"
 HEADER = "x-perdure-unique"
-SENDER_ID_HEADER = "x-perdure-sender-id"
 
 
 class Unique(msgspec.Struct, frozen=True):

@@ -42,10 +42,15 @@ from perdure.sdk.api.server_options import (
     check_unique_header,
     warn_of_call_options,
 )
-from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
-from perdure.sdk.api.unique import SENDER_ID_HEADER, Unique
+from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.loop_pools import LoopPools
-from perdure.sdk.client.responses import check_conclusive, find_own_run, is_unused, raise_for_status
+from perdure.sdk.client.responses import (
+    check_conclusive,
+    find_own_run,
+    is_unused,
+    raise_for_status,
+    warn_if_joined_sender,
+)
 from perdure.sdk.client.retries import Retries
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
@@ -57,7 +62,7 @@ from perdure.sdk.runtime.propagation import add_context, propagated
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
-from perdure.sdk.steps.current_step import awaiting_invocation, find_starter, running_step
+from perdure.sdk.steps.current_step import awaiting_invocation
 from perdure.web.buffered_response import Timeout, WholeResponse, fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.connection_pool import HttpClient
@@ -523,9 +528,12 @@ class Client:
 
             check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
         request = method, path, self._encode_headers(headers, body), body, may_repeat, wait_s
-        if limit_s is None:
-            return await self._retry(*request)
-        return await self._limit(limit_s, lambda client: client._retry(*request))
+        if limit_s is not None:
+            return await self._limit(limit_s, lambda client: client._retry(*request))
+        response = await self._retry(*request)
+        if method == "POST" and wait_s == 0 and "/send" in path:
+            warn_if_joined_sender(response)
+        return response
 
     async def _retry(
         self,
@@ -817,10 +825,6 @@ class ClientCall:
         headers, is_send = {**self._headers, **own_headers}, verb != "call"
         if is_send:
             headers |= sender_headers(handler)
-            is_unique = handler.options.unique is not None or UNIQUE_HEADER in headers
-            # A job that sends its own successor must not join or cancel itself.
-            if is_unique and (step := running_step.get() or find_starter()):
-                headers[SENDER_ID_HEADER] = step.invocation_id
         if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
             del headers["idempotency-key"]
         path = _format_path(handler.service_name, key, handler.name, verb, self._scope)

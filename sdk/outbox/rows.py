@@ -31,6 +31,7 @@ from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.input_templates import adapt_template, find_defaults
 from perdure.sdk.client.async_client import ClientCall
 from perdure.sdk.client.deferred_sends import check_request, find_due_time, record_send
+from perdure.sdk.steps.current_step import running_step
 from perdure.sdk.steps.once.opening import run_blocking
 
 # Leaves room for the key and headers, so that the whole row can be parked.
@@ -66,6 +67,7 @@ def make_row(
     idempotency_key = headers.pop("idempotency-key", None)
     due_at = find_due_time(call._delay, now) or now
     is_json = headers.get("content-type") == "application/json" and not call._client.payloads.codec
+    is_unique = unique.HEADER in headers or handler.options.unique is not None
     options = SendOptions(
         sent_at_ms=round(now.timestamp() * 1000),
         delay_ms=round((due_at - now).total_seconds() * 1000),
@@ -75,7 +77,7 @@ def make_row(
         limit_key=headers.pop("x-restate-limit-key", ""),
         is_base64=bool(body) and not is_json,
         declaration=headers.pop(SENDER_HEADER, ""),
-        sender=headers.pop(unique.SENDER_ID_HEADER, ""),
+        sender=step.invocation_id if is_unique and (step := running_step.get()) else "",
     )
     _check_headers(headers)
     values = TemplateValues(

@@ -17,9 +17,6 @@ from perdure import (
     handler,
     step,
 )
-from perdure.core.errors import NotImplementedHere
-from perdure.engine.commands.apply_version import STEP_SUCCESSORS
-from perdure.node.partition.gateway import LocalGateway
 from perdure.testing import Durable
 
 blog = Service("UniqueBlog", elsewhere=True)
@@ -185,46 +182,25 @@ def test_ingress_accepts_a_unique_key_as_a_target(durable: Durable) -> None:
         assert refused.value.code == code
 
 
-@pytest.mark.parametrize("is_declared", [True, False])
-@pytest.mark.parametrize("replace", [True, False])
-def test_step_sends_its_own_successor(durable: Durable, is_declared: bool, replace: bool) -> None:
-    archive, key = Service("UniqueArchive"), Unique("acme", replace=replace)
-    client = durable.client.using(unique=None if is_declared else key)
+@pytest.mark.parametrize("is_bulk", [True, False])
+@pytest.mark.parametrize("following", ["acme", "other"])
+def test_step_is_warned_if_its_send_joins_its_own_invocation(durable, caplog, is_bulk, following):
+    archive, client = Service("UniqueArchive"), durable.client
 
     @step
-    def enqueue(left: int) -> None:
-        [successor] = client.send_many(reindex, [left])
-        assert client.send(reindex, left).id == successor.id
+    def enqueue() -> None:
+        if is_bulk:
+            client.send_many(reindex, [following])
+        else:
+            client.send(reindex, following)
 
-    @archive.handler(unique=key if is_declared else None)
-    async def reindex(left: int) -> None:
-        if left:
-            await enqueue(left - 1)
-        await asyncio.sleep(60)
-
-    durable.serve(archive)
-    client.send(reindex, 2)
-    durable.advance(minutes=5)
-    assert [each.status for each in durable.client.list()] == ["succeeded"] * 3
-
-
-def test_sender_is_ignored_during_an_upgrade(
-    durable: Durable, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    archive = Service("UniqueArchive")
-
-    def check_version(self: LocalGateway, version: int, feature: str) -> None:
-        if version >= STEP_SUCCESSORS:
-            raise NotImplementedHere(feature)
-
-    @archive.handler(unique="acme")
-    async def reindex() -> None:
-        await asyncio.sleep(60)
+    @archive.handler(unique="{input:/account}")
+    async def reindex(account: str) -> None:
+        if account == "acme":
+            await enqueue()
 
     durable.serve(archive)
-    holder = durable.client.send(reindex)
-    client = durable.client.using(headers={"x-perdure-sender-id": holder.id})
-    with monkeypatch.context() as patches:
-        patches.setattr(LocalGateway, "check_version", check_version)
-        assert client.send(reindex).id == holder.id
-    assert client.send(reindex).id != holder.id
+    client.call(reindex, "acme")
+    has_joined = following == "acme"
+    assert len(list(client.list())) == (1 if has_joined else 2)
+    assert ("step enqueue sent a call with its own invocation's key" in caplog.text) == has_joined

@@ -247,9 +247,3 @@ def test_unsupported_protocol_version_is_refused() -> None:
             FixedClock(),
             SystemEntropy(),
         )
-
-
-def test_invalid_sender_is_rejected() -> None:
-    headers = (b"x-perdure-unique", b"join:k"), (b"x-perdure-sender-id", b"ada")
-    with pytest.raises(BadRequest, match="x-perdure-sender-id is invalid"):
-        invoke(GREET, FakeRequest().with_headers(*headers))
