@@ -57,6 +57,7 @@ class ListedObject(msgspec.Struct, frozen=True):
     key: str
     size: int
     modified_ms: int
+    is_archived: bool = False  # in cold storage, from which it can't be read directly
 
 
 class ObjectStore(Protocol):

@@ -53,6 +53,7 @@ _ATTEMPTS_MAX = 4
 _TIMEOUT_MARGIN = 1.5
 _MISSING = frozenset({"NoSuchKey", "404", "NotFound"})
 _BUSY = frozenset({"SlowDown", "Throttling", "RequestTimeout", "RequestTimeTooSkewed"})
+_ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE"})
 _UNCONFIGURED = (
     "NoCredentialsError",
     "PartialCredentialsError",
@@ -169,6 +170,7 @@ class S3Store:
                     item["Key"][len(self._prefix) :],
                     item["Size"],
                     int(item["LastModified"].timestamp() * 1000),
+                    item.get("StorageClass") in _ARCHIVE_CLASSES,
                 )
                 for item in page.get("Contents", [])
                 if item["Key"].startswith(self._prefix + prefix)

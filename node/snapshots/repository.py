@@ -459,9 +459,10 @@ class SnapshotRepository:
         ports, partition = self._ports, base.partition
         if base.key_id != ports.key_id or not base.packs:
             return []  # After a key rotation, new snapshots must not depend on the old key.
-        # A missing or truncated pack is uploaded again, or all later snapshots would lack it.
+        # A missing, truncated or archived pack is uploaded again, or later snapshots would lack it.
         prefix = packs_prefix(partition)
-        sizes = await self._retry(lambda: {i.key: i.size for i in ports.store.list(prefix)})
+        listed = await self._retry(lambda: list(ports.store.list(prefix)))
+        sizes = {item.key: item.size for item in listed if not item.is_archived}
         present = [p for p in base.packs if sizes.get(prefix + p.name, -1) >= p.stored.stored_size]
         return reusable_packs(present, ports.sizes.pack_bytes)
 

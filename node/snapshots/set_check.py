@@ -52,7 +52,7 @@ def check_member(store: ObjectStore, member: SetMember, fingerprint: str) -> Non
     """Checks a snapshot's manifest, and that the objects in it exist.
 
     Raises:
-        SnapshotDamaged: The manifest is unreadable, or an object is missing or truncated.
+        SnapshotDamaged: The manifest is unreadable, or an object is missing, truncated or archived.
     """
     partition, lsn, id = member.partition, member.snapshot.lsn, member.snapshot.id
     try:
@@ -91,9 +91,12 @@ def check_increments(store: ObjectStore, start: ChainPosition, end: int) -> None
 
 
 def _check_sizes(store: ObjectStore, prefix: str, sizes: Mapping[str, int]) -> None:
-    listed = {item.key: item.size for item in store.list(prefix)}
+    listed = {item.key: item for item in store.list(prefix)}
     for key, size in sizes.items():
-        if listed.get(key, -1) < size:  # An encrypted object is slightly larger.
+        item = listed.get(key)
+        if item is not None and item.is_archived:
+            raise SnapshotDamaged(f"{key} is archived: check the bucket's lifecycle rules")
+        if item is None or item.size < size:  # An encrypted object is slightly larger.
             if (stored := store.get(key)) is None:
                 raise SnapshotDamaged(f"{key} is missing")
             if len(stored.content) < size:

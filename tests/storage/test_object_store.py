@@ -406,6 +406,18 @@ def test_listing_is_sorted_whatever_the_store_returns(monkeypatch: pytest.Monkey
     assert [item.key for item in store.list("")] == ["0", "a", "b"]
 
 
+def test_listing_marks_archived_objects(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in CREDENTIALS.items():
+        monkeypatch.setenv(name, value)
+    items = [
+        {"Key": kind, "Size": 1, "LastModified": datetime.now(UTC), "StorageClass": kind}
+        for kind in ("DEEP_ARCHIVE", "GLACIER", "GLACIER_IR", "STANDARD", "STANDARD_IA")
+    ]
+    monkeypatch.setattr(S3Store, "_list_page", lambda *_: {"Contents": items})
+    listed = S3Store(S3Options(bucket="b")).list("")
+    assert [item.key for item in listed if item.is_archived] == ["DEEP_ARCHIVE", "GLACIER"]
+
+
 @pytest.mark.slow
 def test_credentials_file_is_read_again_after_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

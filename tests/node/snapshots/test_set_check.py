@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulator.environment.object_store import BucketFaults
 
@@ -62,6 +63,23 @@ def test_truncated_packs_are_replaced() -> None:
         for key in node.pack_keys():
             node.store.put(key, b"")
         await node.scheduler.create()
+        assert_repaired(node)
+
+    play(body)
+
+
+def test_archived_packs_are_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(node: SchedulerHarness) -> None:
+        await start(node)
+        archived, list_objects = set(node.pack_keys()), type(node.store).list
+
+        def list_with_archived(*args):
+            return (replace(item, is_archived=item.key in archived) for item in list_objects(*args))
+
+        monkeypatch.setattr(type(node.store), "list", list_with_archived)
+        await node.scheduler.create()
+        for key in archived:  # The new set must not need them.
+            node.store.delete(key)
         assert_repaired(node)
 
     play(body)
