@@ -1,5 +1,6 @@
 """The outbox's adapter for SQLAlchemy sessions and connections."""
 
+import sys
 from typing import Any
 
 import sqlalchemy as sa
@@ -36,7 +37,21 @@ class SqlAlchemyConnection:
         return driver.isolation_level is None and not driver.in_transaction
 
     async def execute(self, statement: str, *values: Any) -> list[Any]:
-        return execute(self.connection, statement, values).rows
+        rows = execute(self.connection, statement, values).rows
+        if self.session is not None:
+            _mark_changed(self.session)
+        return rows
+
+
+def _mark_changed(session: Any) -> None:
+    """Reports a write to zope.sqlalchemy if it manages the session, as it does in Pyramid.
+
+    It only notices the ORM's writes, and rolls back instead of committing if there were none.
+    """
+    if events := getattr(sys.modules.get("zope.sqlalchemy"), "ZopeTransactionEvents", None):
+        for listener in session.dispatch.after_begin:
+            if isinstance(owner := getattr(listener, "__self__", None), events):
+                owner.mark_changed(session)
 
 
 def run_on(db: Any, work: Work) -> Any:

@@ -1,8 +1,10 @@
 """An outbox's sends commit and roll back with each library's transactions."""
 
 import asyncio
+import sys
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 
 import psycopg
 import psycopg_pool
@@ -111,6 +113,26 @@ def test_async_sessions_and_connections(make_engine, deliver, driver):
 
     asyncio.run(send())
     assert deliver() == [0, 1, 2]
+
+
+def test_send_counts_as_a_write_for_zope_sqlalchemy(make_engine, monkeypatch):
+    changed = []
+
+    class Events:
+        def after_begin(self, session, transaction, connection): ...
+
+        def mark_changed(self, session):
+            changed.append(session)
+
+    library = SimpleNamespace(ZopeTransactionEvents=Events)
+    monkeypatch.setitem(sys.modules, "zope.sqlalchemy", library)
+    engine = make_engine("psycopg")
+    sessions = sessionmaker(engine)
+    sa.event.listen(sessions, "after_begin", Events().after_begin)
+    with sessions() as managed, Session(engine) as plain:
+        outbox.send(managed, confirm, 1)
+        outbox.send(plain, confirm, 2)
+    assert changed == [managed]
 
 
 def test_warning_about_a_missing_await_names_the_call(connect):
