@@ -43,6 +43,30 @@ def test_refused_rerun_can_be_forced(visitor, running):
     page.get_by_text("Rerun as", exact=True).wait_for()
 
 
+def test_second_rerun_asks_and_links_to_the_first(visitor, running):
+    page = _open_failed_sale(visitor, running, can_refund=True)
+    original = f"perdure/invocations/{page.url.rpartition('/')[2]}"
+    rerun, dialog = page.get_by_role("button", name="Rerun", exact=True), page.get_by_role("dialog")
+    rerun.click()
+    page.get_by_role("link", name="Rerun started").wait_for()
+    first = running.admin("GET", original)["rerun_as"]
+    page.get_by_role("button", name="ship").click()
+    for button in (rerun, page.get_by_role("button", name="Rerun from here")):
+        button.click()
+        assert f"already rerun as {first}" in dialog.inner_text()
+        dialog.get_by_role("button", name="Back").click()
+    assert running.admin("GET", original)["rerun_as"] == first
+    rerun.click()
+    with page.expect_response(lambda response: response.request.method == "PATCH"):
+        dialog.get_by_role("button", name="Rerun").click()
+    second = running.admin("GET", original)["rerun_as"]
+    assert second != first
+    rerun.click()
+    dialog.get_by_role("link", name=second).click()
+    dialog.wait_for(state="detached")
+    assert page.url.endswith(second)
+
+
 def test_rerun_into_a_compensated_block_cannot_be_forced(visitor, running):
     page = _open_failed_sale(visitor, running, can_refund=True)
     page.get_by_role("button", name="ship").click()

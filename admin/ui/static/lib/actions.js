@@ -1,8 +1,9 @@
 // The actions available for an invocation, with their labels, requests and confirmation prompts.
 
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, heading?: string, button?: string, reason?: string }} Action  `root` is the request's path prefix.
- *   `question`, `heading` and `button` make up the confirmation dialog, which also quotes the `reason` for an overridden refusal. */
+ *   question?: string, heading?: string, button?: string, reason?: string, rerunAs?: string }} Action  `root` is the request's path prefix.
+ *   `question`, `heading` and `button` make up the confirmation dialog, which also quotes the `reason` for an overridden refusal
+ *   and links to `rerunAs`, the ID of an earlier rerun. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
 

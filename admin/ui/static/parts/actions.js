@@ -1,9 +1,9 @@
 // Action buttons for an invocation, with the outcome displayed next to them.
 
-import { useState } from "../vendor/libraries.js";
+import { useRef, useState } from "../vendor/libraries.js";
 import { ACTIONS, overrideFor } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
-import { patch, path } from "./api.js";
+import { get, patch, path } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 import { address } from "./place.js";
@@ -19,6 +19,32 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
   const [busy, setBusy] = useState(/** @type {string | null} */ (null));
   const [typed, setTyped] = useState("");
   const [outcome, setOutcome] = useState(/** @type {Outcome | null} */ (null));
+  // Disabling the button instead would take away the focus that the dialog restores.
+  const isChecking = useRef(false);
+
+  /** Performs an action, or opens its confirmation dialog. @param {Action} action */
+  async function choose(action) {
+    if (action.verb === "restart-as-new") {
+      if (isChecking.current) return;
+      isChecking.current = true;
+      try {
+        // The page may not have refreshed since the last rerun.
+        const rerunAs = (await get(path`perdure/invocations/${id}?last=1`)).rerun_as;
+        if (rerunAs) return ask({ question: "All steps run again.", button: action.title, ...action, rerunAs });
+      } catch (error) {
+        return showError(action, error);
+      } finally {
+        isChecking.current = false;
+      }
+    }
+    return action.question ? ask(action) : act(action);
+  }
+
+  /** @param {Action} action @param {unknown} error */
+  function showError(action, error) {
+    const { message, code } = /** @type {Error & { code?: string }} */ (error);
+    setOutcome({ text: message, tone: "bad", code, override: overrideFor(action, message) });
+  }
 
   /** @param {Action} action */
   async function act(action) {
@@ -31,8 +57,7 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
       const link = rerun && rerun !== id ? address(["invocations", rerun]) : undefined;
       setOutcome({ text: isDone ? action.done : `${action.title}: request accepted`, tone: "good", link });
     } catch (error) {
-      const { message, code } = /** @type {Error & { code?: string }} */ (error);
-      setOutcome({ text: message, tone: "bad", code, override: overrideFor(action, message) });
+      showError(action, error);
     }
     setBusy(null);
     onDone();
@@ -44,9 +69,9 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
   const word = (asked === ACTIONS.kill || asked === ACTIONS.purge) && session.value?.colour === "red" ? session.value.label : "";
   return html`<div class=${isSmall ? "actions small" : "actions"}>
     ${offered.map((action) => {
-      const { title, question, isMain, isDanger } = action;
+      const { title, isMain, isDanger } = action;
       return html`<button type="button" key=${title} class=${isMain ? "main" : isDanger ? "danger" : ""} disabled=${busy !== null}
-        onClick=${() => (question ? ask(action) : act(action))}>${busy === title ? `${title} …` : title}</button>`;
+        onClick=${() => choose(action)}>${busy === title ? `${title} …` : title}</button>`;
     })}
     <span class=${`outcome ${outcome?.tone ?? ""}`} role="status">
       ${outcome && (outcome.link ? html`<a href=${outcome.link}>${outcome.text}: open</a>` : outcome.text)}
@@ -54,6 +79,7 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
     </span>
     ${asked && html`<${Dialog} title=${asked.heading ?? `${asked.title} this invocation?`} onClose=${() => ask(null)}>
       ${asked.reason && html`<pre tabindex="0">${asked.reason.split("\n").map(visible).join("\n")}</pre>`}
+      ${asked.rerunAs && html`<p class="message" role="alert">This invocation was already rerun as <a href=${address(["invocations", asked.rerunAs])}>${asked.rerunAs}</a>.</p>`}
       <p>${asked.question}</p>
       ${word && html`<label class="field">Type ${word} to confirm<input type="text" autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value.trim())} /></label>`}
       <div class="dialog-buttons">
