@@ -428,6 +428,9 @@ async def _start(
     key = schedule_key(name)
     stored_runs = ((each, store.schedule_runs.get(key, run_suffix(each))) for each in planned)
     shown = [run_json(each, run) for each, run in stored_runs if run is not None]
+    for run in shown:
+        if row.paused_at_ms and run.status == "queued":
+            run.reason = "the schedule is paused: resume it to start this run"
     log.info("admin.schedule.changed", schedule=name, verb=how[0].name.lower())
     return Runs(shown)
 

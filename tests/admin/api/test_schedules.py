@@ -90,6 +90,17 @@ def test_trigger_pause_and_resume(server: RunningNode) -> None:
     assert server.admin("GET", path("nightly")).json()["next_at"]
 
 
+def test_backfill_reports_runs_that_wait_for_a_resume(server: RunningNode) -> None:
+    put(server, "held", cron="0 2 * * *")
+    server.admin("POST", path("held", "/pause"))
+    days = {"from": "2026-01-05", "to": "2026-01-07"}
+    first, second = server.admin("POST", path("held", "/backfill"), days).json()["runs"]
+    assert "reason" not in first
+    assert second["status"] == "queued" and "paused" in second["reason"]
+    server.admin("POST", path("held", "/resume"))
+    assert [run["status"] for run in ended(server, "held", 2)] == ["succeeded"] * 2
+
+
 def test_backfill_runs_missed_times_one_after_the_other(server: RunningNode) -> None:
     put(server, "reports", cron="0 2 * * *")
     week = {"from": "2026-01-05", "to": "2026-01-11T12:00:00Z"}
