@@ -93,6 +93,14 @@ def _sources(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     return failing
 
 
+def _paused_sources(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    return {
+        _name(row.source, id): "new records aren't delivered"
+        for id, row in node.rule_store.ruleset.subscriptions.items()
+        if row.is_paused and not row.is_removed
+    }
+
+
 def _outbox_rows(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     return {
         _name(part.source, part.subscription): part.handler_problems
@@ -275,6 +283,11 @@ PARTS = {
         "{} can't be read",
         "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
         "ID` shows the progress",
+    ),
+    "paused sources": Component(
+        _paused_sources,
+        "the subscription to {} is paused",
+        "run `perdure subscriptions resume ID`, or remove the subscription",
     ),
     "outbox rows": Component(
         _outbox_rows,

@@ -48,7 +48,7 @@ _WITHOUT = {
 _FOLDERS = {
     "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
-    "sources": ("sources", "outbox rows", "parked"),
+    "sources": ("sources", "paused sources", "outbox rows", "parked"),
     "webhooks": ("hooks", "webhooks", "webhook keys"),
     "schedules": ("schedules",),
     "streams": ("stream workers",),
@@ -127,6 +127,18 @@ def replace_source(node: RunningNode, source: str, replacement: Any) -> None:
         readers.open_source = open_source
 
     node._run(connect())
+
+
+def break_paused_sources(node: RunningNode, port: int) -> str:
+    broker = MemoryBroker()
+    broker.topics["held"] = Topic(1)
+    replace_source(node, "kafka://idle/held", broker)
+    cluster = {"name": "idle", "properties": {"bootstrap.servers": f"127.0.0.1:{port}"}}
+    assert node.admin("POST", "/kafka-clusters", cluster).status == 201
+    wanted = {"source": "kafka://idle/held", "sink": "service://Keyed/put"}
+    id = node.admin("POST", "/subscriptions", wanted).json()["id"]
+    assert node.admin("POST", f"/perdure/subscriptions/{id}/pause").status == 200
+    return "the subscription to kafka://idle/held"
 
 
 def break_outbox_rows(node: RunningNode, port: int) -> str:
@@ -340,6 +352,7 @@ def break_traces(node: RunningNode, port: int) -> str:
 
 BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "sources": break_sources,
+    "paused sources": break_paused_sources,
     "outbox rows": break_outbox_rows,
     "parked": break_parked,
     "hooks": break_hooks,
