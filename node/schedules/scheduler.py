@@ -338,7 +338,7 @@ class Scheduler:
         else:
             self._from_code.difference_update(removed)
             for name in removed:
-                log.info("schedule.undeclared", schedule=name)
+                log.report("schedule.undeclared", schedule=name)
 
     def _is_paused_deliberately(self, name: str) -> bool:
         row = self._store.schedules.get(schedule_key(name))
