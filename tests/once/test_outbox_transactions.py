@@ -1,15 +1,14 @@
 """An outbox's sends commit and roll back with each library's transactions."""
 
 import asyncio
-import sys
 from contextlib import suppress
 from functools import partial
-from types import SimpleNamespace
 
 import psycopg
 import psycopg_pool
 import pytest
 import sqlalchemy as sa
+import zope.sqlalchemy
 from alembic.autogenerate import compare_metadata, produce_migrations, render_python_code
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
@@ -17,6 +16,7 @@ from sqlalchemy.ext import asyncio as aio
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from tests.once.outbox_app import confirm, mail, received
 from tests.postgres.database import table_of_document
+from transaction import TransactionManager
 
 from perdure import (
     Outbox,
@@ -115,24 +115,14 @@ def test_async_sessions_and_connections(make_engine, deliver, driver):
     assert deliver() == [0, 1, 2]
 
 
-def test_send_counts_as_a_write_for_zope_sqlalchemy(make_engine, monkeypatch):
-    changed = []
-
-    class Events:
-        def after_begin(self, session, transaction, connection): ...
-
-        def mark_changed(self, session):
-            changed.append(session)
-
-    library = SimpleNamespace(ZopeTransactionEvents=Events)
-    monkeypatch.setitem(sys.modules, "zope.sqlalchemy", library)
-    engine = make_engine("psycopg")
-    sessions = sessionmaker(engine)
-    sa.event.listen(sessions, "after_begin", Events().after_begin)
-    with sessions() as managed, Session(engine) as plain:
-        outbox.send(managed, confirm, 1)
-        outbox.send(plain, confirm, 2)
-    assert changed == [managed]
+def test_send_counts_as_a_write_for_zope_sqlalchemy(make_engine, deliver):
+    sessions, manager = sessionmaker(make_engine("psycopg")), TransactionManager()
+    zope.sqlalchemy.register(sessions, transaction_manager=manager)
+    with manager:
+        outbox.send(sessions(), confirm, 1)
+    outbox.send(sessions(), confirm, 2)
+    manager.abort()
+    assert deliver() == [1]
 
 
 def test_warning_about_a_missing_await_names_the_call(connect):
