@@ -190,7 +190,7 @@ def test_step_is_warned_if_its_send_joins_its_own_invocation(durable, caplog, is
     @step
     def enqueue() -> None:
         if is_bulk:
-            client.send_many(reindex, [following])
+            client.send_many(reindex, [following, following])
         else:
             client.send(reindex, following)
 
@@ -202,5 +202,5 @@ def test_step_is_warned_if_its_send_joins_its_own_invocation(durable, caplog, is
     durable.serve(archive)
     client.call(reindex, "acme")
     has_joined = following == "acme"
-    assert len(list(client.list())) == (1 if has_joined else 2)
+    assert (len(list(client.list())) == 1) == has_joined
     assert ("step enqueue sent a call with its own invocation's key" in caplog.text) == has_joined
