@@ -1,11 +1,22 @@
 """A bulk retry skips and reports the invocations whose sagas have left work that still stands."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from tests.embed.admin_requests import admin
 
-from perdure import Retry, Saga, Service, TerminalError, Workflow, handler, step, sync
+from perdure import (
+    Retry,
+    Saga,
+    Service,
+    TerminalError,
+    Workflow,
+    continue_as_new,
+    handler,
+    step,
+    sync,
+)
 from perdure.engine.tables.saga_handlers import handler_digest
 from perdure.sdk.steps.step_options import DeclaredSteps
 
@@ -71,6 +82,14 @@ async def relay(ending: str) -> None:
     await pay(ending)
 
 
+@shop.handler
+async def renew(ending: str) -> None:
+    if ending:
+        with suppress(TerminalError):
+            await Till().charge(ending)
+        continue_as_new("")
+
+
 @blocking.handler
 def pay_blocking(ending: str) -> None:
     with sync.Saga() as saga:
@@ -91,6 +110,7 @@ async def order(way: str, ending: str) -> None:
         "pay": pay,
         "plain": plain,
         "relay": relay,
+        "renew": renew,
         "blocking": pay_blocking.start,
         "workflow": Payment("a").run,
         "keyed": pay.using(idempotency_key="a"),
@@ -136,6 +156,12 @@ def check_skipped(durable, code, status="failed"):
 def test_succeeded_saga_is_repeated_only_on_request(durable, way):
     start(durable, order, way, "succeeds")
     check_skipped(durable, "saga_succeeded")
+
+
+def test_failed_refund_prevents_a_retry_after_the_callee_continues_as_new(durable):
+    start(durable, order, "renew", "stuck")
+    assert retry(durable) == retry(durable, include="unverified") == ["compensation_failed"]
+    assert ledger == [1]
 
 
 def test_recommended_rerun_keeps_the_succeeded_saga(durable):

@@ -267,3 +267,9 @@ def test_a_deadline_cancels_unawaited_calls_unless_they_are_shared(is_sync: bool
     report = simulate(s.Scenario(stories, has_sync_handlers=is_sync))
     assert not report.violations, report.ledger.format()
     assert [each.work.place for each in report.ledger.effects.values()] == ["3.4"]
+
+
+def test_a_failed_refund_is_not_forgotten_when_a_callee_continues_as_new() -> None:
+    saga = t.Saga(4, (t.Book(5, refund=t.Step(failure="declined")), t.Book(6)))
+    callee = t.Call(2, (t.Wait(3, (saga, t.Book(7))), t.Continue(8)))
+    assert play(t.Call(1, (callee, t.Check(9, t.Step(failure="down"))))).count("book") == 2

@@ -68,6 +68,7 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     - `has_started_step` is true if it has started an at-most-once step.
     - `has_full_journal` is false if part of its work is no longer, or not yet, in its journal.
     - `has_succeeded_saga` is true if it has reported a saga whose work still stands.
+    - `has_inherited_flag` is true if it left a saga incomplete before it continued as new.
     - `was_cut_short` is true if it has done work, but hasn't reported on its sagas.
     - `is_withdrawn` is true if its callers have cancelled it.
     - `calls` maps the ID of each callee to the purpose of the call, and `traces` to its details.
@@ -89,6 +90,7 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     has_succeeded_saga: bool = False
     was_cut_short: bool = False
     traces: dict[str, CallTrace] = {}
+    has_inherited_flag: bool = False
 
 
 class Survey(msgspec.Struct):
@@ -186,6 +188,8 @@ def _add(found: Survey, visit: _Visit, work: InvocationWork, target: str) -> lis
 
 def _add_sagas(found: Survey, trace: CallTrace, work: InvocationWork, *, is_target: bool) -> None:
     found.has_succeeded_saga |= work.has_succeeded_saga
+    # A callee starts again from its first run, whereas the target repeats only its last one.
+    found.is_stuck |= work.has_inherited_flag and not is_target
     handler = work.handler or trace.handler
     if not handler or (work.state == "gone" and trace.failure == "unstarted"):
         return
@@ -246,6 +250,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         calls[format_invocation_id(call.callee)] = role
     has_continued = row.spec.run is not None and row.spec.run.continued_lsn > 0
     has_lost_runs = has_continued or store.calls.get(id, REPEATED) is not None
+    prefix = row.spec.prefix
     work = InvocationWork(
         state=_state_of(store, id, row),
         has_started_step=has_started_step(journal),
@@ -261,6 +266,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         has_succeeded_saga=has_succeeded_saga(store, id, row),
         was_cut_short=was_cut_short(journal),
         traces=_read_traces(journal),
+        has_inherited_flag=has_continued and prefix is not None and prefix.saga_flag is not None,
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return work
