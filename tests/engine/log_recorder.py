@@ -68,6 +68,7 @@ _AS_WRITTEN = (
     "test_sticky_hosts.py",
     "test_timer_table.py",
     "test_transitions.py",
+    "test_unique_versions.py",
     "test_mixed_histories.py::test_mixed_histories_leave_nothing_behind[play_and_replay]",
     "test_mixed_histories.py::test_mixed_histories_leave_nothing_behind[play_with_upgrade]",
 )

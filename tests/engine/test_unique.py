@@ -32,9 +32,8 @@ from perdure.engine.commands.commands import (
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.outcomes import CANCELED
-from perdure.engine.sources import sample_sink
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import Source, SourceKind, Success
+from perdure.engine.tables.invocations import Success
 
 
 def upgraded(partition_count: int = 1, version: int = UNIQUE_KEYS) -> EngineHarness:
@@ -146,17 +145,6 @@ def test_holder_can_send_its_own_successor_but_not_wait_for_it(gather: Coalescin
     harness.advance(0)
     assert harness.status(successor) == "invoked"
     harness.check()
-
-
-@pytest.mark.parametrize(("version", "is_successor"), [(8, False), (9, True)])
-def test_outbox_row_from_the_holder(version: int, is_successor: bool) -> None:
-    harness = upgraded(version=version)
-    source = Source(SourceKind.SUBSCRIPTION, send(harness, b"1", JOIN), "sub_1")
-    call = replace(make(harness, b"2", JOIN), source=source, sink=sample_sink("sub_1", "0", 1, 0))
-    submit(harness, call)
-    row = harness.partitions[0].store.invocations.get(call.id)
-    assert (row is not None) == is_successor
-    assert row is None or row.spec.source.invocation is None
 
 
 def test_restart_takes_the_key_or_is_refused() -> None:
