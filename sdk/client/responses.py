@@ -92,10 +92,14 @@ def warn_if_joined_sender(response: WholeResponse) -> None:
     Running it afterwards instead would make a job loop if it fires the hook that enqueues it.
     """
     if (step := running_step.get()) and step.invocation_id.encode() in response.body:
-        warn_of_mistake(
-            f"step {step.name} sent a call with its own invocation's key, so no new invocation "
-            "was started. To run the handler again, send the call from the handler itself"
-        )
+        warn_of_own_key(f"step {step.name}")
+
+
+def warn_of_own_key(sender: str) -> None:
+    warn_of_mistake(
+        f"{sender} sent a call with its own invocation's key, so no new invocation was started. "
+        "To run the handler again, send the call from the handler itself"
+    )
 
 
 def _parse_failure(status: int, content: bytes) -> Failure:

@@ -27,6 +27,7 @@ from perdure import (
     TerminalError,
     Unique,
     create_outbox_table,
+    step,
 )
 from perdure.django import aclient, client, task_options
 from perdure.django.execution import DjangoTask
@@ -51,6 +52,20 @@ async def missing() -> None: ...
 @tenants.handler
 async def read_tenant() -> str:
     return django_app.tenant.get()
+
+
+@step
+def send_successor(account: str) -> None:
+    # Both sends share a lane, so the first has been delivered once the second has a result.
+    scoped = client.using(scope="tenant")
+    scoped.send(reindex, account, None)
+    scoped.send(read_tenant).result()
+
+
+@tenants.handler(unique="{input:/account}")
+async def reindex(account: str, following: str | None) -> None:
+    if following:
+        await send_successor(following)
 
 
 @django_app.task
@@ -222,3 +237,11 @@ def test_unread_rows_are_reported_once(caplog):
     [warning] = check()
     assert "DjangoOutbox/run" in warning
     assert check() == [warning]
+
+
+@pytest.mark.usefixtures("outbox")
+@pytest.mark.parametrize("following", ["acme", "other"])
+def test_send_that_joins_its_sender_logs_a_warning(caplog, following):
+    client.using(scope="tenant").call(reindex, "acme", following)
+    warning = "a step of ClientTenants/reindex sent a call with its own invocation's key"
+    assert (warning in caplog.text) == (following == "acme")

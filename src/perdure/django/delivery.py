@@ -80,7 +80,9 @@ class Delivery:
         self._backend = backend
         self._arguments = arguments
         self._has_outbox = backend.has_outbox and is_remote(backend)
-        self._row = message_outbox.encode(self.message) if self._has_outbox else ""
+        self._row = ""
+        if self._has_outbox:
+            self._row = message_outbox.encode(message_outbox.with_sender(self.message))
 
     def submit(self) -> None:
         """Arranges for the message to be delivered when the caller's transactions commit.

@@ -6,6 +6,7 @@ worker never receives a row that it can't read.
 
 import msgspec
 from django.db import Error, connections
+from msgspec.structs import replace
 
 from perdure.django import outbox
 from perdure.django.json_values import check_size
@@ -15,6 +16,8 @@ from perdure.django.servers import connect, find_backend
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
+from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.responses import warn_of_own_key
 from perdure.sdk.client.signals import has_own_key
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
@@ -22,8 +25,11 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.serialization.json_text import to_builtin
+from perdure.sdk.steps.current_step import running_step
 
 _OVERDUE_MINUTES = 5  # the server reads the table every second
+# A new field in `Message` would change the recorded fingerprints of `contact_server`.
+_SENDER_HEADER = "x-perdure-sender-id"
 
 
 class DjangoMessage(Object, elsewhere=True):
@@ -71,7 +77,7 @@ def contact_server(message: Message) -> None:
     client, run = connect(find_backend(message.backend, may_be_removed=True)), InlineRunner().run
     try:
         if _needs_ingress(message):
-            run(post(message, client))
+            run(_post(message, client))
             return
         status = run(client.request("GET", f"/restate/invocation/{message.id}/status", b"", {}))
     except TerminalError as error:
@@ -82,6 +88,13 @@ def contact_server(message: Message) -> None:
     is_awakeable = message.target != message.id
     if msgspec.json.decode(status)["stage"] == "completed" and not is_awakeable:
         raise TerminalError(f"the server rejected {message}: it has completed", code=409)
+
+
+def with_sender(message: Message) -> Message:
+    """Adds the running step's invocation to a send that might join it."""
+    if message.id is not None or (sender := running_step.get()) is None:
+        return message
+    return replace(message, headers={**message.headers, _SENDER_HEADER: sender.invocation_id})
 
 
 def encode(message: Message) -> str:
@@ -132,6 +145,14 @@ def _exists(database: str, condition: str, value: object) -> bool:
     with connections[database].cursor() as cursor:
         cursor.execute(f"select exists ({statement})", [HANDLER, value])
         return bool(cursor.fetchone()[0])
+
+
+async def _post(message: Message, client: Client) -> None:
+    headers = dict(message.headers)
+    sender = headers.pop(_SENDER_HEADER, "")
+    if await post(replace(message, headers=headers), client) == sender:
+        service, *_, name = message.target.split("/")  # warn once, not for each object
+        warn_of_own_key(f"a step of {service}/{name}")
 
 
 def _needs_ingress(message: Message) -> bool:
