@@ -29,6 +29,7 @@ Verdicts = Iterator[tuple[bool, object]]
 Check = Callable[[History], Verdicts]
 Precondition = Callable[[History], bool]
 _SLACK_S = 1  # for a message to reach another partition or a worker
+_THREAD_S = 0.01  # for a synchronous handler's thread to start
 
 
 class Invariant(NamedTuple):
@@ -171,12 +172,14 @@ def named_hosts_are_respected(history: History) -> Verdicts:
 @invariant("While a service or a handler is paused, it starts no attempts and no further steps.")
 def paused_services_start_nothing(history: History) -> Verdicts:
     # A worker postpones the replay of an earlier attempt until its cancelled steps have stopped.
-    stops = {(step.ended, step.invocation) for step in history.steps if not step.is_complete}
-    # A frozen worker reads the attempts that were sent before the pause only when it continues.
-    entries = [
-        event for event in history.find(Kind.ENTERED) if event.at not in history.ledger.thaws
+    stops = [(step.ended, step.invocation) for step in history.steps if not step.is_complete]
+    starts = [
+        (event.at, event.invocation)
+        for event in history.find(Kind.ENTERED)
+        if not any(id == event.invocation and 0 <= event.at - at < _THREAD_S for at, id in stops)
+        # A frozen worker reads the attempts that were sent before the pause only when it continues.
+        and event.at not in history.ledger.thaws
     ]
-    starts = sorted({(event.at, event.invocation) for event in entries} - stops)
     starts += [(event.at, event.invocation) for event in history.find(Kind.ATTEMPTED)]
     starts += [(step.began, step.invocation) for step in history.steps]
     for pause in history.find(Kind.SERVICE_PAUSED):
