@@ -139,10 +139,11 @@ class Endpoint:
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_for_attempts_in_transit(drained)
-                while self._is_busy:
+                # A worker reconnects while steps are running, and may then get more attempts.
+                while self._is_busy or (server and server.connections.difference(drained)):
                     await self._wait_until_idle()
-                    # A worker has reconnected in the meantime, and may get more attempts.
-                    await self._wait_for_attempts_in_transit(self._drain(server))
+                    drained = self._drain(server)
+                    await self._wait_for_attempts_in_transit(drained)
         if "_inspections" in vars(self):
             await self._inspections.aclose()
         # Cancel while still connected, or the server would assume that the steps have already

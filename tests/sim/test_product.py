@@ -70,6 +70,15 @@ def test_a_draining_worker_waits_for_an_attempt_in_transit(seed: int) -> None:
     assert len(report.ledger.executions) == 1
 
 
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("after", [1.004, 1.006])
+def test_a_deploy_between_two_steps_repeats_neither(after: float, seed: int) -> None:
+    story = Story(Call(1, body=(Work(2, 1), Work(3, 2))), (Start(copies=2),))
+    report = simulate(Scenario((story,), (Deploy(after=after),)), seed)
+    assert not report.violations
+    assert len(report.ledger.executions) == 4
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("family", ["options", "effects"])
 def test_a_run_depends_only_on_its_seed(family: str) -> None:
