@@ -130,7 +130,8 @@ async def stall_and_repair(cluster, worker, folder):
     stalls = await until(read_stalls, is_expected)
     _, schedule = perdure(node, "schedules", "describe", "Prices/refresh", "--runs", "1")
     assert schedule["running_invocations"][0] in stalls[-1]
-    assert (await request(node.own_port, "GET", "/ready")).status == 200
+    # The first probe sets the LSNs that the node must reach, so a follower may fail it.
+    await until(lambda: request(node.own_port, "GET", "/ready"), lambda probe: probe.status == 200)
     (folder / "repaired").touch()
     await until(read_stalls, lambda stalls: not stalls)
 
