@@ -115,20 +115,20 @@ test-newest:  ## Run `make test check test-all` with the newest versions of all 
 	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
 
 test-slow: install  ## Run the `long` tests of test-all, except for conformance: cluster procedures, Kafka, mutations.
-	$(PYTEST) -m long --ignore tests/conformance --suite test-all
+	$(PYTEST) -m long --ignore tests/compatibility/conformance --suite test-all
 
 test-variants: install  ## Run the `long` conformance tests of test-all: other transports and protocol versions.
-	$(PYTEST) -m long tests/conformance --suite test-all
+	$(PYTEST) -m long tests/compatibility/conformance --suite test-all
 
 test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python, and the saga tests on the image's (PYTHONS="3.12 3.13" for others, TESTS=).
 	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(PYTEST_OPTIONS) $(TESTS)
 
 sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed (LANG=go for one, QUICK=1 for streaming only).
-	LANG=C.UTF-8 $(BIN)/python -m tests.conformance.sdk_builds \
+	LANG=C.UTF-8 $(BIN)/python -m tests.compatibility.conformance.sdk_builds \
 		$(if $(filter command,$(origin LANG)),$(LANG)) $(if $(QUICK),--quick)
 
 compat: install  ## Run the conformance suite against perdure and Restate's server, and list the differences (TESTS=).
-	$(BIN)/python -m tests.conformance.compare $(TESTS)
+	$(BIN)/python -m tests.compatibility.conformance.compare $(TESTS)
 
 release: install $(GROUP)-release  ## Build the wheel and the source archive in dist/, and test both in clean environments.
 	$(BIN)/python -m tools.release
@@ -145,7 +145,7 @@ test-ui: install $(GROUP)-ui  ## Test the web UI in Chromium, if it is installed
 	$(BIN)/python -m pytest --quiet --suite test-ui
 
 test-kafka: install  ## Test subscriptions against a real Kafka broker, if Java 17 and Maven are installed.
-	$(BIN)/python -m pytest --quiet tests/kafka
+	$(BIN)/python -m pytest --quiet tests/integrations/kafka
 
 bench: install  ## Benchmark perdure against similar systems, with results in bench/results/ (QUICK=1 for a short run).
 	$(BIN)/python -m bench $(if $(QUICK),--quick) $(BENCH)
@@ -168,35 +168,35 @@ bench-ratios: install  ## Measure what features cost relative to their baselines
 	$(BIN)/python -m bench.ratios $(BENCH)
 
 crash: install  ## Run kill -9 KILLS times under random load, and time a start with 100,000 invocations.
-	CRASH_KILLS=$(KILLS) $(PYTEST_UNLIMITED) tests/process
+	CRASH_KILLS=$(KILLS) $(PYTEST_UNLIMITED) tests/system/process
 
 chaos: install $(GROUP)-chaos  ## Inject network, process, disk and zone faults into a cluster; needs root (FAULT= ZONES= SECONDS= SEED= TIMES=).
-	$(BIN)/python -m tests.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
+	$(BIN)/python -m tests.system.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(addprefix --zones ,$(ZONES)) $(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
 
 chaos-workers: install  ## Run long steps while workers and nodes fail; needs root (FAULT= SECONDS= SEED=).
-	$(BIN)/python -m tests.chaos.workers $(addprefix --fault ,$(FAULT)) \
+	$(BIN)/python -m tests.system.chaos.workers $(addprefix --fault ,$(FAULT)) \
 		$(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 compose: install  ## Test deploy/compose.yaml under load: crashes, an upgrade, a restore (COMPOSE=podman-compose for Podman).
-	$(BIN)/python -m tests.containers compose $(if $(COMPOSE),--compose '$(COMPOSE)') \
+	$(BIN)/python -m tests.system.containers compose $(if $(COMPOSE),--compose '$(COMPOSE)') \
 		$(if $(KEEP),--keep) $(if $(FROM),--previous $(FROM))
 
 kubernetes: install  ## Test docs/kubernetes.md on a real cluster under load; needs root, Linux and micromamba.
-	$(BIN)/python -m tests.containers kubernetes $(if $(KEEP),--keep)
+	$(BIN)/python -m tests.system.containers kubernetes $(if $(KEEP),--keep)
 
 sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a single one).
-	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/sim
+	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/simulation
 
 sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM (PERMANENT=1 leaves links broken).
-	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulator.cluster.cluster_run --seeds $(SEEDS) \
+	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation.harness.cluster.cluster_run --seeds $(SEEDS) \
 		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent)
 
 histories: install  ## Run and replay SEEDS random programs on the SDK's event loop, starting at seed FROM.
 	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)
 
 grow: install  ## Scale from one node to three, five and back to three under load and crashes, ROUNDS times.
-	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/process/test_growth.py
+	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/system/process/test_growth.py
 
 soak: install $(if $(CLUSTER),$(GROUP)-chaos)  ## Run a mixed load for MINUTES, and report what grows. CLUSTER=1 uses three nodes, with faults and deploys; needs root.
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(CLUSTER),--cluster) $(if $(SEED),--seed $(SEED))

@@ -15,7 +15,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-from tests.kafka.broker import KafkaBroker, find_jars
+from tests.integrations.kafka.broker import KafkaBroker, find_jars
 
 from bench import sandbox
 from bench.processes import BenchFailed, Process, free_port

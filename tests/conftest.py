@@ -25,7 +25,7 @@ from perdure.core.limits import GC_THRESHOLDS
 isolation.reset_inherited_state()
 
 # The helpers in these folders make assertions too, whose failures should show their values.
-pytest.register_assert_rewrite("tests.engine", "tests.node", "tests.process")
+pytest.register_assert_rewrite("tests.engine", "tests.node", "tests.system.process")
 
 # Without deadlines: a busy machine makes any example slow.
 settings.register_profile("local", deadline=None)

@@ -1,6 +1,7 @@
 """Refreshes every generated file in the repository: ``make generate``.
 
-The budgets in ``tests/budgets`` are left alone, because changing one is a deliberate decision.
+The budgets in ``tests/system/budgets`` are left alone, because changing one is a deliberate
+decision.
 """
 
 import shlex
@@ -21,10 +22,10 @@ _PAGES = {
 }
 # The tests that update their expected output when they run with --rewrite.
 REWRITING_TESTS = (
-    "tests/contracts",
-    "tests/golden",
+    "tests/compatibility/contracts",
+    "tests/compatibility/golden",
     "tests/node/access/test_permissions.py",
-    "tests/test_install.py",
+    "tests/repository/test_install.py",
 )
 
 

@@ -17,7 +17,7 @@ from tools.ci import is_ci
 from tools.environments import install
 from tools.repository import ROOT
 
-_FOLDERS = ("tests/sdk", "tests/embed", "tests/frameworks")
+_FOLDERS = ("tests/sdk", "tests/embed", "tests/integrations/frameworks")
 _SAGA_TESTS = (
     "tests/embed/test_sagas.py",
     "tests/sdk/runtime/test_asyncio_internals.py",

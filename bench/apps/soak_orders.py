@@ -6,7 +6,7 @@ import secrets
 from functools import cache
 from pathlib import Path
 
-from tests.process.ledger import LedgerWriter, Line
+from tests.system.process.ledger import LedgerWriter, Line
 
 from bench.apps.soak_app import Recent, soak  # noqa: F401 - the nodes serve these too
 from perdure import Object, Service, handler, invocation, state, step

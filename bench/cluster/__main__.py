@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.namespaces.machine import NamespaceError, check_requirements
+from tests.system.namespaces.machine import NamespaceError, check_requirements
 
 from bench import sandbox
 from bench.cluster import capacity, latency

@@ -7,9 +7,9 @@ import os
 from collections.abc import Sequence
 from itertools import count
 
-from tests.namespaces.links import Link, between_zones, both_ways
-from tests.namespaces.machine import Network
-from tests.namespaces.switch import GATEWAY, NETWORK, enter
+from tests.system.namespaces.links import Link, between_zones, both_ways
+from tests.system.namespaces.machine import Network
+from tests.system.namespaces.switch import GATEWAY, NETWORK, enter
 
 ZONES = "abc"
 _subnets = count(1)

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping
 
-from tests.process.ledger import Line
+from tests.system.process.ledger import Line
 
 
 def audit_orders(

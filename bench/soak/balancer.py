@@ -4,9 +4,9 @@ import asyncio
 import random
 from contextlib import closing, suppress
 
-from tests.namespaces.switch import pipe
-from tests.process.calls import NoResponse, request
-from tests.process.driver import pause
+from tests.system.namespaces.switch import pipe
+from tests.system.process.calls import NoResponse, request
+from tests.system.process.driver import pause
 
 _CHECK_SECONDS = 3.0  # both the interval and the timeout
 

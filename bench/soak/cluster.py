@@ -15,11 +15,15 @@ from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from statistics import median
 
-from tests.chaos.cluster_view import INGRESS
-from tests.namespaces.machine import NamespaceError, check_requirements, enter_mount_namespace
-from tests.process.driver import pause
-from tests.process.ledger import LedgerReader, check_steps
 from tests.support.polling import until
+from tests.system.chaos.cluster_view import INGRESS
+from tests.system.namespaces.machine import (
+    NamespaceError,
+    check_requirements,
+    enter_mount_namespace,
+)
+from tests.system.process.driver import pause
+from tests.system.process.ledger import LedgerReader, check_steps
 
 from bench.soak.audit import audit_orders
 from bench.soak.balancer import TcpBalancer

@@ -7,8 +7,8 @@ import signal
 from collections import Counter
 from pathlib import Path
 
-from tests.chaos.faults import CUT_SECONDS, FAULTS, FaultContext
-from tests.process.driver import pause
+from tests.system.chaos.faults import CUT_SECONDS, FAULTS, FaultContext
+from tests.system.process.driver import pause
 
 from bench.soak.nodes import SoakCluster
 from bench.soak.usage import group_processes

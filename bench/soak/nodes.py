@@ -5,12 +5,12 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from tests.chaos.cluster_view import ADMIN, INGRESS, ClusterView, tail
-from tests.namespaces.compose import Service, read_services
-from tests.namespaces.machine import IMAGES, Container, Machine
-from tests.process.calls import request
-from tests.process.driver import RunOptions
 from tests.support.polling import until
+from tests.system.chaos.cluster_view import ADMIN, INGRESS, ClusterView, tail
+from tests.system.namespaces.compose import Service, read_services
+from tests.system.namespaces.machine import IMAGES, Container, Machine
+from tests.system.process.calls import request
+from tests.system.process.driver import RunOptions
 
 from bench.apps import soak_orders
 from bench.processes import ROOT, BenchFailed

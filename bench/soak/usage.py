@@ -9,8 +9,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ConnectionError as StoreUnreachable
 from botocore.exceptions import HTTPClientError
-from tests.namespaces.machine import Container, NamespaceError
-from tests.process.calls import NoResponse, request
+from tests.system.namespaces.machine import Container, NamespaceError
+from tests.system.process.calls import NoResponse, request
 
 from bench.footprint import MB, disk_mb, read_footprint
 from bench.soak.growth import Sample, footprint_columns

@@ -2,7 +2,7 @@
 
 ``LmdbTableBackup`` pins the last commit, and its ``copy`` method writes that state to a folder. The
 applied LSN is read from the copy itself, never from memory. The simulator's implementation is in
-tests/simulator/environment/table_backup.py.
+tests/simulation/harness/environment/table_backup.py.
 """
 
 import os

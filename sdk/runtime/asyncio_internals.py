@@ -5,7 +5,8 @@ being cancelled. asyncio has no API for that, so this module reads its private a
 and stack frames. A function's name counts only if it belongs to the expected package.
 
 A Python release may change any of this. ``tests/sdk/runtime/test_asyncio_internals.py`` checks each
-assumption against plain asyncio, and ``tests/test_tidy.py`` rejects the private names elsewhere.
+assumption against plain asyncio, and ``tests/repository/test_tidy.py`` rejects the private names
+elsewhere.
 """
 
 import asyncio

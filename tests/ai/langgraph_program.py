@@ -9,7 +9,7 @@ from langchain.agents import create_agent
 from langchain_core.output_parsers import StrOutputParser
 from langchain_openai import ChatOpenAI
 from pydantic import BaseModel
-from tests.differential.provider import script, structured
+from tests.integrations.differential.provider import script, structured
 
 from perdure import Service, step
 from perdure.ai.langgraph import DurableModel

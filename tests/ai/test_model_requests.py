@@ -7,7 +7,13 @@ import pytest
 from botocore.exceptions import ClientError
 from openai import AsyncOpenAI, LengthFinishReasonError, RateLimitError
 from pydantic import BaseModel
-from tests.differential.provider import Provider, failing, script, structured, truncated
+from tests.integrations.differential.provider import (
+    Provider,
+    failing,
+    script,
+    structured,
+    truncated,
+)
 
 from perdure import Retry, Service
 from perdure.ai.model_requests import request_model, retry_after

@@ -15,7 +15,7 @@ from agents.models.interface import Model
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from openai import BadRequestError, RateLimitError
 from openai.types.responses import ResponseCompletedEvent
-from tests.differential.provider import Provider, failing, script
+from tests.integrations.differential.provider import Provider, failing, script
 
 from perdure import Object, Retry, Service, TerminalError, awakeable, handler, state, step
 from perdure.ai.openai_agents import DurableModel, StateSession, durable_models

@@ -25,7 +25,7 @@ from pydantic_ai import Agent, RunContext
 from pydantic_ai.messages import AgentStreamEvent, ModelMessage
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.ui.vercel_ai import VercelAIEventStream
-from tests.libraries.receiver import receiving
+from tests.integrations.libraries.receiver import receiving
 from tests.support.guides import find_block
 from tests.support.guides import open_guide as open_guide
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.conformance.server import Server
+from tests.compatibility.conformance.server import Server
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 

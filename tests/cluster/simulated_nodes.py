@@ -9,10 +9,10 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.network import SimHostNetwork, SimNetwork
-from tests.simulator.environment.ports import SimClock, SimEntropy, SimExecutor
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.network import SimHostNetwork, SimNetwork
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy, SimExecutor
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.cluster.log.log_follower import Follower, FollowerPorts

@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.batcher import Batcher
 

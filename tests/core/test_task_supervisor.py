@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.task_supervisor import Supervisor, run_together, spawn_critical
 

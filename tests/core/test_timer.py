@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 
 from perdure.core.timer import Timer
 

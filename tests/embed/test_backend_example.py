@@ -10,8 +10,8 @@ from pathlib import Path
 from textwrap import indent
 
 import pytest
-from tests.conformance.http_client import HttpClient
-from tests.postgres.database import Database, find_programs
+from tests.compatibility.conformance.http_client import HttpClient
+from tests.integrations.postgres.database import Database, find_programs
 from tests.support.child_process import ChildProcess, clean_environment
 from tests.support.polling import wait_for
 from tests.support.ports import free_port

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.conformance.http_client import HttpClient, Response
+from tests.compatibility.conformance.http_client import HttpClient, Response
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 from tests.support.ports import free_port

@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.contracts.stored_formats import extract
+from tests.compatibility.contracts.stored_formats import extract
 from tests.embed.upgrade_data import finish
 
 pytestmark = pytest.mark.slow

@@ -77,7 +77,7 @@ def test_freed_buffers_are_kept_until_the_heap_is_trimmed() -> None:
 
 _CYCLES = """
 import asyncio, gc
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 from perdure.node.process_setup import (
     HeapTrimmer, _anonymous_bytes, set_up_heap, tune_garbage_collection
 )

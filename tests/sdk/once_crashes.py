@@ -19,7 +19,7 @@ from typing import Any
 
 from sqlalchemy import NullPool, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
-from tests.postgres.database import Database
+from tests.integrations.postgres.database import Database
 
 from perdure import Embedded, Service, create_step_table, step
 from perdure.sdk.steps.once import transactions

@@ -4,7 +4,7 @@ import asyncio
 import math
 
 import pytest
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import ObjectStoreRefused, SnapshotsUnavailable

@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from msgspec.structs import replace
-from tests.process.calls import post_json
 from tests.support.node_config import loopback_config
+from tests.system.process.calls import post_json
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.errors import InvalidConfiguration, PerdureError

@@ -3,8 +3,8 @@
 import random
 from dataclasses import dataclass, field
 
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.storage.disk import Disk
 from perdure.storage.wal import SegmentKey, Wal, WalIdentity, WalSizes

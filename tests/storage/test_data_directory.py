@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.simulator.environment.disk import SimDisk
+from tests.simulation.harness.environment.disk import SimDisk
 
 from perdure.core.errors import (
     DataDirectoryDamaged,

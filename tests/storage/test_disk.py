@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.simulator.environment.disk import PowerLoss, SimDisk
+from tests.simulation.harness.environment.disk import PowerLoss, SimDisk
 
 from perdure.storage.disk import (
     Disk,

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.simulator.environment.disk import PowerLoss, SimDisk
-from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulation.harness.environment.disk import PowerLoss, SimDisk
+from tests.simulation.harness.environment.ports import SimStore, SimTables
 
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
 from perdure.core.limits import LMDB_KEY_BYTES_MAX

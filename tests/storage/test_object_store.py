@@ -17,7 +17,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from botocore.session import Session
 from msgspec.structs import replace
-from tests.simulator.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 from perdure.core.entropy import SystemEntropy

@@ -3,7 +3,7 @@
 import errno
 
 import pytest
-from tests.simulator.environment.disk import SimDisk
+from tests.simulation.harness.environment.disk import SimDisk
 from tests.storage.sample_logs import SIZES, checkpoint, new_disk, open_log, store, write
 
 from perdure.core.errors import DiskFull, LogDamaged

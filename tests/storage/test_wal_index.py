@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimEntropy
 from tests.storage.sample_logs import IDENTITY
 
 from perdure.core.errors import LogDamaged

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from tests.simulator.environment.disk import SimDisk
+from tests.simulation.harness.environment.disk import SimDisk
 from tests.storage import sample_logs
 from tests.storage.sample_logs import Reading, checkpoint, new_disk, open_log, store, write
 

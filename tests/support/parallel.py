@@ -5,7 +5,7 @@ from collections.abc import Generator
 import pytest
 
 # The folders whose tests take longest, because they run whole clusters or a browser.
-_LONGEST = {"process", "sim", "ui"}
+_LONGEST = {"process", "simulation", "ui"}
 
 
 class ParallelWorker:

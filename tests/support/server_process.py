@@ -5,10 +5,10 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.process.calls import NoResponse, post_json, request
 from tests.support.child_process import ManagedProcess
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_port
+from tests.system.process.calls import NoResponse, post_json, request
 
 
 class ServerProcess(ManagedProcess):

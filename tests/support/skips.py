@@ -13,7 +13,7 @@ import pytest
 # Maps a pattern of test IDs to the reason for which those tests may skip.
 ALLOWED = {
     # `make sdks` runs the conformance tests for one language at a time.
-    "tests/conformance/test_pool_calls.py::*": "other languages are tested",
+    "tests/compatibility/conformance/test_pool_calls.py::*": "other languages are tested",
     # `make test-pythons` runs the tests of `TaskGroup.cancel`.
     "tests/sdk/runtime/*::*group*": "needs Python 3.15",
 }

@@ -24,25 +24,25 @@ class Suite(StrEnum):
 
 # The first matching pattern wins. All other modules belong to `make test`.
 _MODULES = {
-    "tests/test_*.py": Suite.CHECK,
-    "tests/ui/test_scripts.py": Suite.CHECK,
-    "tests/ui/*": Suite.UI,
-    "tests/kafka/*": Suite.ALL,
-    "tests/once/*": Suite.ALL,
-    "tests/postgres/*": Suite.ALL,
+    "tests/repository/test_*.py": Suite.CHECK,
+    "tests/system/ui/test_scripts.py": Suite.CHECK,
+    "tests/system/ui/*": Suite.UI,
+    "tests/integrations/kafka/*": Suite.ALL,
+    "tests/integrations/once/*": Suite.ALL,
+    "tests/integrations/postgres/*": Suite.ALL,
     # These need large libraries that `make test` doesn't install.
     "tests/admin/api/test_kafka.py": Suite.ALL,
     "tests/admin/sql/*": Suite.ALL,
-    "tests/conformance/*": Suite.ALL,  # observes the server through SQL
+    "tests/compatibility/conformance/*": Suite.ALL,  # observes the server through SQL
     "tests/engine/test_incomplete_sagas.py": Suite.ALL,
     "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
     "tests/node/sources/test_kafka_loops.py": Suite.ALL,
     "tests/sdk/steps/test_lost_responses.py": Suite.ALL,
     "tests/storage/test_object_store.py": Suite.ALL,
-    "tests/libraries/*": Suite.ALL,
+    "tests/integrations/libraries/*": Suite.ALL,
     "tests/ai/*": Suite.ALL,
-    "tests/differential/*": Suite.ALL,
+    "tests/integrations/differential/*": Suite.ALL,
     "examples/python/chat_agent/*": Suite.ALL,
     "examples/python/test_chat.py": Suite.ALL,
     "examples/python/test_spending.py": Suite.ALL,

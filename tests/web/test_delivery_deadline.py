@@ -8,9 +8,9 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.simulator.environment.loop import SimLoop
-from tests.simulator.environment.loop import run as simulate
-from tests.simulator.environment.ports import SimClock
+from tests.simulation.harness.environment.loop import SimLoop
+from tests.simulation.harness.environment.loop import run as simulate
+from tests.simulation.harness.environment.ports import SimClock
 from tests.web.loopback import Echo, origin_at, run, send_request, serving
 
 from perdure.core.entropy import SystemEntropy

@@ -1,4 +1,4 @@
-"""Tests for agent.py with the scripted model. The page is tested in ``tests/ui``."""
+"""Tests for agent.py with the scripted model. The page is tested in ``tests/system/ui``."""
 
 import agent
 import pytest

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 import pytest
 from tests.admin.api.running_node import RunningNode as SingleNode
-from tests.simulator.environment.ports import SimClock
-from tests.simulator.leadership.leadership_scenarios import play, wait_until_balanced
-from tests.simulator.leadership.simulated_leadership import SimNode, SimulatedLeadership
+from tests.simulation.harness.environment.ports import SimClock
+from tests.simulation.harness.leadership.leadership_scenarios import play, wait_until_balanced
+from tests.simulation.harness.leadership.simulated_leadership import SimNode, SimulatedLeadership
 
 from perdure.admin.api.cluster import copies, hosts, node_changes
 from perdure.admin.api.cluster.node_info import get_cluster_health

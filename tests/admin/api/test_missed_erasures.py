@@ -3,7 +3,7 @@
 import asyncio
 
 import msgspec
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 from tests.support.planted_text import files_with
 
 from perdure.admin.api.erasure.missed_erasures import (

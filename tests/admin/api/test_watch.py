@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from tests.admin.api.running_node import RunningNode
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.support.polling import wait_for
 
 from perdure.admin.api.dashboard.watch import events

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.simulator.product.single_node import SingleNode
+from tests.simulation.harness.product.single_node import SingleNode
 
 import perdure
 from perdure import App, Object, Service, handler, state, step

@@ -8,7 +8,7 @@ from collections import Counter
 from random import Random
 
 import pytest
-from tests.simulator.product.single_node import SingleNode
+from tests.simulation.harness.product.single_node import SingleNode
 from tests.support.edited_shop import EDITS, KEPT, load_release
 
 from perdure.admin.maintenance.checks import reading

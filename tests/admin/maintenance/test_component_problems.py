@@ -275,7 +275,7 @@ def break_audit_head(node: RunningNode, port: int) -> str:
 
 
 def break_read_only(node: RunningNode, port: int) -> str:
-    """Stands in for a restart with the setting. tests/process/test_split.py has a real one."""
+    """Stands in for a restart with the setting. tests/system/process has a real one."""
     force_setattr(node.node.config, "read_only", True)
     return "read-only mode is enabled"
 

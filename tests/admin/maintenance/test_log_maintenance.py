@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.cluster.simulated_nodes import NodeProcess, SimulatedNodes, simulate
-from tests.simulator.environment.ports import SimClock
+from tests.simulation.harness.environment.ports import SimClock
 
 from perdure.admin.maintenance import log_maintenance
 from perdure.admin.maintenance.log_maintenance import LogMaintenance

@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 from tests.cli.sample_clusters import ONE, TWO, cluster, node
-from tests.simulator.cluster.simulated_cluster import SimulatedCluster
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 import perdure
 from perdure.admin.api.cluster.status_merge import merged_status

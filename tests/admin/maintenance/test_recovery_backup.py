@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 from tests.support.snapshot_generations import FIRST, save_set
 
 from perdure.admin.maintenance.recovery_backup import compare_lsns, compare_with_backup

@@ -1,4 +1,4 @@
-"""Control planes over gRPC in real time, and in virtual time. tests/sim covers more cases."""
+"""Control planes over gRPC in real time, and in virtual time. tests/simulation has more cases."""
 
 import asyncio
 from functools import partial
@@ -7,8 +7,8 @@ import pytest
 import uvloop
 from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import SECRET
-from tests.simulator.leadership.leadership_scenarios import play
-from tests.simulator.leadership.simulated_leadership import SimulatedLeadership
+from tests.simulation.harness.leadership.leadership_scenarios import play
+from tests.simulation.harness.leadership.simulated_leadership import SimulatedLeadership
 from tests.support.ports import free_port
 
 from perdure.cluster.protocol.membership import WorkerState

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 from tests.cluster.flaky_registers import FlakyRegisters
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 
 from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.control.membership import Joined, Membership, join, provision

@@ -5,8 +5,8 @@ import random
 from collections.abc import Callable
 from typing import TypeVar
 
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 from tests.storage.sample_logs import IDENTITY
 
 from perdure.cluster.log.group_commit import WalWriter

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from tests.cluster.log.log_server_harness import SIZES, LogServerHarness, run_loop
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.storage.sample_logs import open_log, store
 
 from perdure.cluster.log.group_commit import DISK_FULL_RETRY_MS, WAL_MARK_IDLE_MS

@@ -1,7 +1,7 @@
 """Tests that committed records survive kills, power losses and broken connections.
 
-Like tests/simulator/log/simulated_segment.py, but with real sessions, and log files on simulated
-disks.
+Like tests/simulation/harness/log/simulated_segment.py, but with real sessions, and log files on
+simulated disks.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import pytest
 from tests.cluster.simulated_nodes import Node, SimulatedNodes, simulate
-from tests.simulator.seeds import batches, chosen
+from tests.simulation.harness.seeds import batches, chosen
 
 from perdure.core.errors import MetadataConflict, PerdureError
 from perdure.core.invariant import InvariantViolation

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from tests.cluster.log.log_server_harness import ME, LogServerHarness, run_loop
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX, WAITING_PROPOSALS_MAX, SegmentLog
 from perdure.cluster.protocol.log_messages import SealSegment

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 from tests.cluster.log.log_server_harness import ME, LogServerHarness, run_loop
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.log.replay import dead_once_applied

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from tests.cluster.metadata.simulated_quorum import SimQuorum
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 

@@ -10,10 +10,10 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from tests.simulator.environment.disk import PowerLoss, SimDisk
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.network import SimHostNetwork, SimNetwork
-from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.environment.disk import PowerLoss, SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.network import SimHostNetwork, SimNetwork
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 
 from perdure.cluster.metadata.raft.client import MemberUnreachable, RaftMetadata
 from perdure.cluster.metadata.raft.member import MemberPorts, RaftMember, Sizes, Timing

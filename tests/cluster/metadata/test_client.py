@@ -4,8 +4,8 @@ import asyncio
 import random
 
 import msgspec
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.configuration import Quorums

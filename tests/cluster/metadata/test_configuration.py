@@ -11,7 +11,7 @@ from tests.cluster.metadata.simulated_quorum import (
     run_scenario,
 )
 from tests.cluster.transport.fabric_harness import until
-from tests.simulator.environment.disk import SimDisk
+from tests.simulation.harness.environment.disk import SimDisk
 
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.cluster.metadata.file_store import FileMetadata

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.simulator.environment.disk import SimDisk
+from tests.simulation.harness.environment.disk import SimDisk
 
 from perdure.cluster.metadata.file_store import FOLDER, FileMetadata
 from perdure.cluster.metadata.register_store import Conflict, Versioned

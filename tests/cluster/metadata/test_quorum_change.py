@@ -6,8 +6,8 @@ import random
 import msgspec
 import pytest
 from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_scenario
-from tests.simulator.metadata.register_client import RegisterClient
-from tests.simulator.metadata.registers import Operation, find_violation
+from tests.simulation.harness.metadata.register_client import RegisterClient
+from tests.simulation.harness.metadata.registers import Operation, find_violation
 
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.configuration import (

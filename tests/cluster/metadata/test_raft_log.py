@@ -5,8 +5,8 @@ import random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.simulator.environment.disk import PowerLoss, SimDisk
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.disk import PowerLoss, SimDisk
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.cluster.metadata.raft.raft_log import NAME, DurableJournal, create_journal
 from perdure.core.errors import DataDirectoryDamaged

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 from tests.cluster.metadata.three_members import SMALL, ThreeMembers
-from tests.simulator.metadata.raft_mutations import MASKED_MUTATIONS, mutated
+from tests.simulation.harness.metadata.raft_mutations import MASKED_MUTATIONS, mutated
 
 from perdure.cluster.metadata.raft import member as raft
 from perdure.cluster.metadata.raft import snapshot

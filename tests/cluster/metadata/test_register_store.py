@@ -19,7 +19,13 @@ from tests.cluster.metadata.backends import (
     RaftBackend,
     SimLocalBackend,
 )
-from tests.simulator.metadata.registers import Found, Lost, Operation, Wrote, find_violation
+from tests.simulation.harness.metadata.registers import (
+    Found,
+    Lost,
+    Operation,
+    Wrote,
+    find_violation,
+)
 from tests.support.polling import until
 
 from perdure.cluster.metadata.register_store import (

@@ -3,8 +3,8 @@
 import random
 from collections import defaultdict, deque
 
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.cluster.metadata.raft.member import MemberPorts, RaftMember, Sizes, Timing
 from perdure.cluster.metadata.raft.member_storage import provision

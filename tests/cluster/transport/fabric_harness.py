@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 import uvloop
 from tests.cluster.transport.diagnostics import Blob, Echo, Text
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.network import SimNetwork
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.network import SimNetwork
+from tests.simulation.harness.environment.ports import SimEntropy
 from tests.support import polling
 
 from perdure.cluster.protocol.handshake import ClusterIdentity

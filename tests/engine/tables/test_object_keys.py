@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimStore, SimTables
 
 from perdure.core.ids import make_invocation_id
 from perdure.engine.tables.invocations import Target, target_key

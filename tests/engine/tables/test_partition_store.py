@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimStore, SimTables
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimStore, SimTables
 
 from perdure.core.errors import StoreUnreadable
 from perdure.core.ids import InvocationId

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from tests.cluster.metadata.simulated_quorum import CLUSTER
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.network import SimNetwork
-from tests.simulator.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.network import SimNetwork
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 
 from perdure.cluster.metadata.raft.client import MemberUnreachable
 from perdure.cluster.metadata.raft.configuration import Quorum, Quorums, decode_quorums

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.conformance.server import Server
-from tests.process.calls import Response, request
+from tests.compatibility.conformance.server import Server
 from tests.support.child_process import ChildProcess
 from tests.support.polling import until, wait_for
 from tests.support.ports import free_port, is_listening
+from tests.system.process.calls import Response, request
 
 from perdure import Service, TerminalError
 from perdure.core.errors import BadRequest

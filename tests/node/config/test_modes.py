@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.namespaces.compose import read_image
+from tests.system.namespaces.compose import read_image
 
 from perdure import Embedded, Service
 from perdure.cli.dev_settings import configure_dev

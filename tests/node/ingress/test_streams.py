@@ -1,4 +1,4 @@
-"""Streams over HTTP, beyond the published suite (tests/streams): browsers, ends, limits, rights."""
+"""Streams over HTTP, beyond tests/compatibility/streams: browsers, ends, limits, rights."""
 
 import asyncio
 import itertools

@@ -15,8 +15,8 @@ from typing import Any
 import jwt
 import pytest
 from tests.admin.api.running_node import HttpResponse, RunningNode
-from tests.conformance.command_line import CommandLine
-from tests.conformance.services import install_packages, nodejs_binary
+from tests.compatibility.conformance.command_line import CommandLine
+from tests.compatibility.conformance.services import install_packages, nodejs_binary
 from tests.node.invoker.lambda_function import Answer, LambdaApi, Reply, crash, failure, handler
 from tests.node.invoker.lambda_node import running
 from tests.support.polling import wait_for
@@ -30,7 +30,7 @@ from perdure.node.invoker.request_identity import create_signing_key
 from perdure.node.registry.model import Function
 
 pytestmark = pytest.mark.slow
-TYPESCRIPT = Path(__file__).resolve().parents[2] / "conformance" / "typescript"
+TYPESCRIPT = Path(__file__).resolve().parents[2] / "compatibility/conformance/typescript"
 ROLE = "arn:aws:iam::123456789012:role/caller"
 
 

@@ -5,8 +5,8 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
+from tests.compatibility.golden.playbook import Playbook
 from tests.engine.engine_harness import check_indexes
-from tests.golden.playbook import Playbook
 
 from perdure.core.limits import UNSENT_BYTES_MAX
 from perdure.engine.commands.apply_version import HOST_QUEUES, INVOKED_INDEX, VERSIONS

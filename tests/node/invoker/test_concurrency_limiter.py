@@ -5,7 +5,7 @@ from contextlib import closing
 
 import msgspec
 import pytest
-from tests.golden.playbook import Playbook
+from tests.compatibility.golden.playbook import Playbook
 
 from perdure.core.limits import (
     ATTEMPTS_BUSY_SILENCE_MS_MAX,

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from tests.golden.playbook import Playbook
+from tests.compatibility.golden.playbook import Playbook
 
 from perdure.node.invoker.fair_queue import SlotPool
 from perdure.node.invoker.invoker import Invoker

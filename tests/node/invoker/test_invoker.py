@@ -7,9 +7,9 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from tests.compatibility.golden import frame_text
+from tests.compatibility.golden.playbook import Playbook
 from tests.engine.engine_harness import FIRST_MS
-from tests.golden import frame_text
-from tests.golden.playbook import Playbook
 
 from perdure.core.limits import EFFECTS_PER_RECORD_MAX, RUN_HOLD_MS, STEPS_END_MS
 from perdure.engine.commands.commands import Kill

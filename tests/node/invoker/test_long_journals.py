@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 from msgspec.structs import force_setattr
-from tests.golden.playbook import Playbook
+from tests.compatibility.golden.playbook import Playbook
 
 from perdure.node.invoker import long_journals
 from perdure.node.invoker.long_journals import LongJournals

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
-from tests.golden.playbook import Playbook
+from tests.compatibility.golden.playbook import Playbook
 from tests.node.invoker.transcripts import started
 
 from perdure.admin.maintenance.handler_problems import find_incompatibilities

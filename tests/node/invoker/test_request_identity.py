@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import generate_private_key as
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode, serve
-from tests.conformance.services import install_packages, nodejs_binary
+from tests.compatibility.conformance.services import install_packages, nodejs_binary
 from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
 
@@ -34,7 +34,7 @@ from perdure.node.invoker.request_identity import (
 from perdure.server.node import Node
 from perdure.web.codec_interface import Headers
 
-TYPESCRIPT = Path(__file__).resolve().parents[2] / "conformance" / "typescript"
+TYPESCRIPT = Path(__file__).resolve().parents[2] / "compatibility/conformance/typescript"
 NOW_S = 1_700_000_000
 
 # RFC 8032, test 1: a secret key and its public key.

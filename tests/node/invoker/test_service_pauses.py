@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
+from tests.compatibility.golden.playbook import Playbook
 from tests.engine.engine_harness import check_indexes
-from tests.golden.playbook import Playbook
 
 from perdure.engine.commands.apply_version import SERVICE_PAUSES, VERSIONS
 from perdure.engine.commands.command_versions import needed_version

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
+from tests.compatibility.golden.playbook import Playbook
 from tests.engine.engine_harness import FIRST_MS
-from tests.golden.playbook import Playbook
 
 from perdure.node.invoker.attempt_stream import DRAIN_MS
 from perdure.node.invoker.slot_reclaimer import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS

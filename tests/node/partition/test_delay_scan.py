@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from tests.engine.engine_harness import EngineHarness
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.errors import HandlerFailed, NoDeployment, PartitionUnavailable
 from perdure.core.ids import InvocationId

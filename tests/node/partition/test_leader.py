@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 
 import pytest
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.node import simulated_node
-from tests.simulator.node.simulated_node import HEALED, NodeLife, SimulatedNode
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.node import simulated_node
+from tests.simulation.harness.node.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX
 from perdure.core.errors import OutcomeUnknown, PerdureError, ReadOnly

@@ -5,7 +5,7 @@ import random
 
 import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, on_sim, until
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer

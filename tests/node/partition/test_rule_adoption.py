@@ -2,7 +2,7 @@
 
 import msgspec
 from tests.engine.engine_harness import EngineHarness
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.errors import PartitionUnavailable
 from perdure.engine.commands.commands import AdoptRules

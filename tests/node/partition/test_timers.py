@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.simulator.environment.loop import SimLoop
-from tests.simulator.environment.ports import SimClock
+from tests.simulation.harness.environment.loop import SimLoop
+from tests.simulation.harness.environment.ports import SimClock
 
 from perdure.core.errors import Overloaded
 from perdure.core.limits import TIMERS_PER_RECORD_MAX

@@ -3,7 +3,7 @@
 import json
 
 from msgspec.structs import replace
-from tests.simulator.services.registered_service import MANIFEST
+from tests.simulation.harness.services.registered_service import MANIFEST
 
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.engine.tables.ruleset import Membership

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
-from tests.simulator.services.sdk_service import catalogue_of
+from tests.simulation.harness.services.sdk_service import catalogue_of
 
 from perdure import App, Service
 from perdure.core.clock import SystemClock

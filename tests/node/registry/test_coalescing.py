@@ -4,7 +4,7 @@ import random
 
 import pytest
 from tests.node.registry.builders import make_catalogue
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import BadRequest, CommandPrecondition

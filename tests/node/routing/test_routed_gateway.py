@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import msgspec
 import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_sim, peer, until
-from tests.simulator.node.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
+from tests.simulation.harness.node.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from tests.simulator.environment.loop import SimLoop
-from tests.simulator.node.compaction import CompactingLife
-from tests.simulator.node.simulated_node import HEALED, SimulatedNode
+from tests.simulation.harness.environment.loop import SimLoop
+from tests.simulation.harness.node.compaction import CompactingLife
+from tests.simulation.harness.node.simulated_node import HEALED, SimulatedNode
 
 from perdure.core.errors import DiskFull
 from perdure.core.limits import MIB

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 
 import pytest
-from tests.simulator.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.log.log_follower import Follower
 from perdure.core.invariant import InvariantViolation

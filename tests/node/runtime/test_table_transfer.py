@@ -9,8 +9,8 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_sim, peer
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.ports import SimExecutor, SimStore, SimTables
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.ports import SimExecutor, SimStore, SimTables
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler

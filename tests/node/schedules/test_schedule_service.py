@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.conformance.server import Server
-from tests.process.calls import Response, post_json, request
+from tests.compatibility.conformance.server import Server
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
+from tests.system.process.calls import Response, post_json, request
 
 from perdure import Object, Service, TerminalError, handler
 from perdure.core.hashing import key_partition_key

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 from tests.engine.engine_harness import EngineHarness
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimClock, SimEntropy
-from tests.simulator.services.registered_service import DEFAULTS, MANIFEST
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.services.registered_service import DEFAULTS, MANIFEST
 
 from perdure.core.errors import BadRequest, Overloaded
 from perdure.engine.commands.commands import PauseSchedule, PutSchedule, ScheduleCommand

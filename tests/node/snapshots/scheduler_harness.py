@@ -6,11 +6,11 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import msgspec
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.object_store import SimBucket, SimObjectStore
-from tests.simulator.environment.ports import SimEntropy, SimExecutor
-from tests.simulator.environment.table_backup import SimHeldTables, SimImage
-from tests.simulator.node.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.ports import SimEntropy, SimExecutor
+from tests.simulation.harness.environment.table_backup import SimHeldTables, SimImage
+from tests.simulation.harness.node.simulated_node import HEALED, PARTITIONS, NodeLife, SimulatedNode
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of

@@ -5,13 +5,13 @@ import random
 from collections.abc import Callable, Coroutine
 
 import pytest
-from tests.simulator.cluster.cluster_faults import PLAIN
-from tests.simulator.cluster.cluster_machine import ClusterLife
-from tests.simulator.cluster.cluster_snapshots import ClusterWithSnapshots
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimStore, SimTables
-from tests.simulator.node.simulated_node import PARTITIONS, Request
+from tests.simulation.harness.cluster.cluster_faults import PLAIN
+from tests.simulation.harness.cluster.cluster_machine import ClusterLife
+from tests.simulation.harness.cluster.cluster_snapshots import ClusterWithSnapshots
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimStore, SimTables
+from tests.simulation.harness.node.simulated_node import PARTITIONS, Request
 
 from perdure.core.errors import PartitionUnavailable, PerdureError, SnapshotsUnavailable
 from perdure.core.ids import partition_key_of, partition_of

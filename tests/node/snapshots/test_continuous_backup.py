@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
 from tests.node.snapshots.scheduler_harness import SchedulerHarness
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.object_store import BucketFaults
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable, SnapshotNotFound

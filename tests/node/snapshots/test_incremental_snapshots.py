@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.environment.loop import run
-from tests.simulator.environment.object_store import SimBucket, SimObjectStore
-from tests.simulator.environment.ports import SimClock, SimEntropy, SimExecutor
-from tests.simulator.environment.table_backup import image_of, rows_of
+from tests.simulation.harness.environment.loop import run
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy, SimExecutor
+from tests.simulation.harness.environment.table_backup import image_of, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS

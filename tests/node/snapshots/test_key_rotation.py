@@ -4,8 +4,8 @@ import random
 
 import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.environment.object_store import SimBucket, SimObjectStore
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.core.errors import ObjectStoreRefused
 from perdure.node.snapshots.key_rotation import INDEX, find_needed_keys

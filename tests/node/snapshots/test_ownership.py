@@ -6,7 +6,7 @@ from itertools import count
 from unittest.mock import patch
 
 import pytest
-from tests.simulator.environment.ports import SimEntropy
+from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign, SnapshotsUnavailable
 from perdure.node.snapshots import run_history

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.node.simulated_node import PARTITIONS
+from tests.simulation.harness.node.simulated_node import PARTITIONS
 from tests.support.snapshot_generations import save_set
 
 from perdure.core.errors import ErasedDataPinned, SnapshotNotFound

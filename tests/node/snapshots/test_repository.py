@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from tests.simulator.environment.ports import SimEntropy
-from tests.simulator.environment.table_backup import SimImage, image_of, rows_of
+from tests.simulation.harness.environment.ports import SimEntropy
+from tests.simulation.harness.environment.table_backup import SimImage, image_of, rows_of
 
 from perdure.core import failpoint
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign

@@ -6,7 +6,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, fresh_id, ids, play
-from tests.simulator.node.simulated_node import PARTITIONS
+from tests.simulation.harness.node.simulated_node import PARTITIONS
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import SnapshotForeign, SnapshotsUnavailable

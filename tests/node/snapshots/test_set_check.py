@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.environment.object_store import BucketFaults
+from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.task_set import cancel_and_wait

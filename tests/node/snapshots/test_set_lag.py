@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.environment.object_store import BucketFaults
+from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.runtime.scrubber import touch_partitions

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from tests.cluster.transport.fabric_harness import until
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
-from tests.simulator.environment.object_store import BucketFaults, SimBucket
-from tests.simulator.node.simulated_node import PARTITIONS
+from tests.simulation.harness.environment.object_store import BucketFaults, SimBucket
+from tests.simulation.harness.node.simulated_node import PARTITIONS
 
 from perdure.core.errors import (
     DiskFull,

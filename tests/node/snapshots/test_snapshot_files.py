@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.sample_snapshots import FINGERPRINT, OWNER, fill, take
-from tests.simulator.environment.disk import SimDisk
-from tests.simulator.environment.object_store import SimBucket, SimObjectStore
-from tests.simulator.environment.ports import SimStore, SimTables
-from tests.simulator.environment.table_backup import SimHeldTables, rows_of
+from tests.simulation.harness.environment.disk import SimDisk
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.ports import SimStore, SimTables
+from tests.simulation.harness.environment.table_backup import SimHeldTables, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.invariant import InvariantViolation

@@ -8,9 +8,13 @@ from pathlib import Path
 from threading import Barrier
 
 import pytest
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.object_store import BucketFaults, SimBucket, SimObjectStore
-from tests.simulator.environment.ports import SimEntropy, SimExecutor
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.object_store import (
+    BucketFaults,
+    SimBucket,
+    SimObjectStore,
+)
+from tests.simulation.harness.environment.ports import SimEntropy, SimExecutor
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 from perdure.core.errors import ObjectStoreUnavailable

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import output
 from tests.node.sources.memory_source import MemoryBroker, Topic
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimClock, SimEntropy
-from tests.simulator.services.registered_service import make_catalogue
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimClock, SimEntropy
+from tests.simulation.harness.services.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
 from perdure.engine.commands.actions import Outcome

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from tests.node.sources.memory_source import MemoryClient
 from tests.node.sources.reading import ID, Reading, play
-from tests.simulator.services.registered_service import make_catalogue
+from tests.simulation.harness.services.registered_service import make_catalogue
 
 from perdure.core.limits import (
     MESSAGE_BYTES_MAX,

@@ -4,7 +4,7 @@ import json
 
 import msgspec
 import pytest
-from tests.simulator.services.registered_service import make_catalogue
+from tests.simulation.harness.services.registered_service import make_catalogue
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy

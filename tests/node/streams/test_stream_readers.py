@@ -4,8 +4,8 @@ import asyncio
 
 from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
-from tests.simulator.environment.loop import SimLoop, run
-from tests.simulator.environment.ports import SimClock
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.environment.ports import SimClock
 
 from perdure.core.ids import format_invocation_id
 from perdure.engine.commands.stream_commands import CreateStream, DeleteStream

@@ -1,4 +1,4 @@
-"""Subscriptions of a running node, beyond the published suite (tests/streams)."""
+"""Subscriptions of a running node, beyond the published suite (tests/compatibility/streams)."""
 
 import asyncio
 from collections.abc import Callable

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tests.node.access.followed_issuer import Clock, followed, has_tried
 from tests.node.access.oidc_issuer import AUDIENCE, SigningKey
 from tests.node.access.sample_keys import OLD, SHOP, digest
-from tests.simulator.environment.loop import run as simulate
+from tests.simulation.harness.environment.loop import run as simulate
 from tests.support.polling import until
 from tests.web.loopback import run
 

@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
-from tests.simulator.environment.loop import run
+from tests.simulation.harness.environment.loop import run
 
 from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.engine.tables.invocations import Worker

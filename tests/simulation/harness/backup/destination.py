@@ -1,0 +1,135 @@
+"""The snapshot destination: a slow and faulty object store, whose contents can be inspected."""
+
+import asyncio
+import random
+import zlib
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import zstandard
+from tests.simulation.harness.backup.history import require
+from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.simulation.harness.environment.ports import SimEntropy
+from tests.simulation.harness.environment.step_threads import SimEvent, StepThreads
+
+from perdure.node.snapshots.generations import FOLDERS_PREFIX
+from perdure.node.snapshots.increment_format import LOG_PREFIX
+from perdure.storage.encrypted_store import SealedStore
+from perdure.storage.object_store import Condition, ListedObject, StoredObject
+
+Objects = dict[str, tuple[bytes, int]]
+
+
+class Destination:
+    """The bucket, which outlives all processes and disks."""
+
+    def __init__(self, keys: Sequence[bytes]) -> None:
+        self.bucket = SimBucket()
+        # Keys whose write was still on its way when the node saw it fail.
+        self.late: set[str] = set()
+        self.increments: list[tuple[str, bytes, SlowStore]] = []  # every attempt to write one
+        self._keys = keys
+
+    def open(self, objects: Objects) -> SealedStore:
+        """Returns a reliable store that decrypts these objects."""
+        return SealedStore(reliable_store(objects), self._keys, SimEntropy(random.Random(0)))
+
+    def search(self, text: str) -> set[str]:
+        """Returns the keys of the objects that contain a text, once they are decompressed."""
+        objects = self.bucket.objects.items()
+        return {key for key, (stored, _) in objects if text.encode() in self._unpack(key, stored)}
+
+    def check_writes(self) -> None:
+        first: dict[str, object] = {}
+        for key, stored, process in self.increments:
+            write = self._unpack(key, stored), process
+            require(first.setdefault(key, write) == write, "written-once", f"{key} was reused")
+
+    def _unpack(self, key: str, stored: bytes) -> bytes:
+        if key.startswith(FOLDERS_PREFIX):  # Encryption covers the key within its generation.
+            key = key.split("/", 2)[2]
+        content = self.open({key: (stored, 0)}).get(key).content
+        if LOG_PREFIX in key:
+            return zstandard.decompress(content)
+        with suppress(zlib.error):
+            return zlib.decompress(content)
+        return content
+
+
+class SlowStore(SimObjectStore):
+    """One process's client. Requests block their thread, and the node runs in the meantime."""
+
+    def __init__(
+        self, destination: Destination, dice: random.Random, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        super().__init__(destination.bucket, dice)
+        # Requests for keys that contain this text hang until the given time.
+        self.hang = "", 0.0
+        self.requested: list[str] = []
+        self._destination = destination
+        self._loop = loop
+        self.latency_s_max = dice.choice((0, 0.02, 0.06))
+
+    def get(self, key: str) -> StoredObject | None:
+        self._wait(key)
+        return super().get(key)
+
+    def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
+        if LOG_PREFIX in key:
+            self._destination.increments.append((key, content, self))
+        self._wait(key)
+        waiting = set(self.bucket.waiting)
+        try:
+            return super().put(key, content, condition)
+        finally:
+            if not waiting.issuperset(self.bucket.waiting):
+                self._destination.late.add(key)
+
+    def delete(self, key: str) -> None:
+        self._wait(key)
+        super().delete(key)
+
+    def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
+        self._wait(prefix)
+        return super().list(prefix, after)
+
+    def _wait(self, key: str) -> None:
+        self.requested.append(key)
+        text, until = self.hang
+        if text in key and until > self._loop.time():
+            SimEvent().wait(until - self._loop.time())
+        elif self.latency_s_max and self._strikes(0.3):
+            SimEvent().wait(self._dice.random() * self.latency_s_max)
+
+
+class BlockingPool:
+    """Replaces ``PoolExecutor`` with threads that can block on simulated time."""
+
+    def __init__(self, threads: StepThreads, thread_count: int) -> None:
+        self._threads = threads
+        self._idle_count = thread_count
+        self._jobs: deque[tuple[Any, Any, Any]] = deque()
+
+    def submit(self, job: Callable[[], Any], done: Any, failed: Any) -> None:
+        self._jobs.append((job, partial(self._report, done), partial(self._report, failed)))
+        self._start_next()
+
+    def close(self) -> None:
+        self._jobs.clear()
+
+    def _start_next(self) -> None:
+        if self._jobs and self._idle_count:
+            self._idle_count -= 1
+            self._threads.submit(*self._jobs.popleft())
+
+    def _report(self, callback: Callable[[Any], None], outcome: Any) -> None:
+        self._idle_count += 1
+        self._start_next()
+        callback(outcome)
+
+
+def reliable_store(objects: Objects) -> SimObjectStore:
+    return SimObjectStore(SimBucket(objects=objects), random.Random(0))

@@ -1,0 +1,315 @@
+"""The oracle: plays a story with plain asyncio, without a journal, a server or a replay.
+
+A call is a task, a step is a function in a retry loop, and signals are a queue. Wherever this
+departs from asyncio, the manual must list it: see "Differences from asyncio" in execution.md.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from functools import partial
+from itertools import count
+from math import inf
+from typing import Any, cast
+
+from tests.simulation.harness.product.effects import tree as t
+from tests.simulation.harness.product.effects.interpreter import Interpreter, Receipt, Scope
+from tests.simulation.harness.product.effects.world import Note, Run, World
+from tests.simulation.harness.product.oracle import sagas
+from tests.simulation.harness.product.oracle.delivery import LINK, Link, PlainLoop
+from tests.simulation.harness.product.oracle.stories import Story
+
+from perdure import Cancelled, DeadlineExceeded, StepFailed, TerminalError
+
+Outcome = Receipt | TerminalError
+_Body = Callable[["_Handler"], Awaitable[Receipt]]
+_HORIZON_S = 10_000
+_IS_CLEANUP = ContextVar("is_cleanup", default=False)
+
+
+class Prediction:
+    """What happens in a story if each message is delayed by ``draw_latency()`` seconds."""
+
+    def __init__(self, story: Story, draw_latency: Callable[[], float] = float) -> None:
+        self.loop = loop = PlainLoop(draw_latency)
+        self.world = World(cast(Any, loop))
+        self.outcomes: dict[str, tuple[float, Outcome]] = {}  # by place
+        loop.set_task_factory(sagas.Task)
+        root = self.make_invocation(story.call, str(story.call.token))
+        loop.transmit(root.start)
+        for number, at in enumerate(story.signals):
+            loop.transmit(partial(root.signal, number), at)
+        if story.cancel is not None:
+            loop.transmit(root.cancel, story.cancel)
+        try:
+            loop.run_until_complete(asyncio.sleep(_HORIZON_S))
+        finally:
+            loop.discard()
+
+    def make_invocation(self, call: t.Call, place: str) -> "_Invocation":
+        return _Invocation(self, call, place, lambda handler: handler.run(handler.nodes, place))
+
+
+class _Invocation:
+    """A call as the server sees it. Each ``continue_as_new`` gives it a new handler."""
+
+    def __init__(self, prediction: Prediction, call: t.Call, place: str, body: _Body) -> None:
+        self.prediction, self.place, self.body = prediction, place, body
+        self.on_end: Callable[[Outcome], object] = lambda _: None
+        self.handler = _Handler(self, call.body)
+        self._call, self._loop = call, prediction.loop
+        self.deadline = inf
+        self.cancellation: Cancelled | None = None
+
+    def start(self) -> None:
+        due = self._loop.time() + self._call.delay
+        self._loop.transmit(self.handler.start, due)
+        if self._call.deadline is not None:
+            self.deadline = due + self._call.deadline
+            self._loop.transmit(partial(self.cancel, DeadlineExceeded), self.deadline)
+
+    def cancel(self, kind: type[Cancelled] = Cancelled) -> None:
+        if self.cancellation is None:
+            self.cancellation = kind()
+            self.handler.link.deliver(lambda: self.handler.cancel())
+
+    def signal(self, number: int) -> None:
+        self.handler.link.deliver(lambda: self.handler.signals.put_nowait(number))
+
+    def end(self, outcome: Outcome) -> None:
+        self.prediction.outcomes[self.place] = self._loop.time(), outcome
+        # The classes of a handler's errors don't reach its caller.
+        is_failure = isinstance(outcome, StepFailed)
+        self.on_end(TerminalError(str(outcome)) if is_failure else outcome)
+
+
+class _Continued(BaseException):
+    """Carries the arguments of the next run: its nodes, and the receipt so far."""
+
+
+class _Handler(Interpreter):
+    """One run of an invocation. Once it is over, its remaining tasks can't affect anything."""
+
+    def __init__(self, invocation: _Invocation, nodes: t.Nodes) -> None:
+        super().__init__()
+        self._invocation, self._prediction = invocation, invocation.prediction
+        self._loop, self._world = self._prediction.loop, self._prediction.world
+        self.nodes, self.link, self.signals = nodes, Link(self._loop), asyncio.Queue[int]()
+        self._siblings = sagas.Siblings()
+        self._steps: list[asyncio.Task[None]] = []
+        self._main: asyncio.Task[Receipt] | None = None
+        self._unconfirmed: list[asyncio.Future[None]] = []  # cancelled calls, which delay the end
+        self._calls: list[tuple[asyncio.Future[Receipt], _Invocation]] = []  # they end with it
+        self._is_over = False
+        self._world.runs[self] = Run("", invocation.place, 0, self._world.now())
+
+    # --- The life of a run ------------------------------------------------------------------------
+
+    def start(self) -> None:
+        self._supervisor = self._loop.create_task(self._supervise())
+
+    def cancel(self) -> None:
+        self._siblings.is_cancel_pending = True
+        self._cancelling = self._loop.create_task(self._cancel_after_cleanup())
+
+    async def _cancel_after_cleanup(self) -> None:
+        await self._siblings.wait_for_sagas(lambda saga: saga.is_cleaning_up)
+        if self._main is not None and (self._siblings.sagas or not self._main.done()):
+            self._siblings.is_cancelled = True
+            self._siblings.is_cancel_pending = (
+                not self._main.cancel()
+            )  # the next run would inherit it
+
+    async def _supervise(self) -> None:
+        LINK.set(self.link)
+        _IS_CLEANUP.set(False)
+        sagas.SIBLINGS.set(self._siblings)
+        self._main = asyncio.ensure_future(self._invocation.body(self))
+        if self._siblings.is_cancel_pending:
+            self._loop.when_idle(self.cancel)
+        outcome: Outcome | _Continued
+        try:
+            outcome = await self._main
+        except asyncio.CancelledError:
+            outcome = TerminalError("cancelled by its own code")
+        except (TerminalError, ExceptionGroup, _Continued) as error:
+            outcome = error
+        while isinstance(outcome, ExceptionGroup):
+            outcome = outcome.exceptions[0]
+        await self._wind_down(outcome)
+
+    async def _wind_down(self, outcome: Outcome | _Continued) -> None:
+        await self._loop.end_turn()
+        siblings = self._siblings
+        has_failed = isinstance(outcome, TerminalError)
+        has_open_saga = any(has_failed or not saga.is_cleaning_up for saga in siblings.sagas)
+        if has_open_saga and not isinstance(outcome, _Continued):
+            await siblings.cancel_all()
+        await siblings.wait_for_sagas(lambda saga: saga.is_failing)
+        await asyncio.gather(*self._unconfirmed)
+        if self._main.cancelled() and siblings.is_cancelled:
+            is_clean = not siblings.has_cancellation_failed
+            outcome = self._invocation.cancellation if is_clean else TerminalError("not undone")
+        for result, callee in self._calls:
+            if has_failed and siblings.is_cancelled and not result.done():
+                self._send(callee.cancel)
+        self._is_over = True
+        if isinstance(outcome, _Continued):
+            self._continue(*outcome.args)
+        else:
+            self.link.send(partial(self._invocation.end, outcome))
+
+    def _continue(self, nodes: t.Nodes, receipt: Receipt) -> None:
+        for step in self._steps:
+            self.link.stop(step)
+        successor = self._invocation.handler = _Handler(self._invocation, nodes)
+        successor.receipt.update(receipt)
+        successor._siblings.is_cancel_pending = self._siblings.is_cancel_pending
+        self.link.send(successor.start)
+        while not self.signals.empty():
+            self.link.send(partial(self._invocation.signal, self.signals.get_nowait()))
+
+    def _send(self, message: Callable[[], object]) -> None:
+        if not self._is_over:
+            self.link.send(message)
+
+    def note(self, event: str, place: str, detail: Any = None) -> None:
+        if (event, detail) == ("raised", "CancelledError"):
+            _IS_CLEANUP.set(True)
+        if not self._is_over:
+            note = Note(self._world.now(), event, place, detail)
+            self._world.runs[self].notes[event, place] = note
+
+    # --- Steps ------------------------------------------------------------------------------------
+
+    async def run_step(self, action: t.Action, place: str, step: t.Step) -> str:
+        return await self._start_step(action, place, step)
+
+    def _start_step(self, action: t.Action, place: str, step: t.Step) -> asyncio.Future[str]:
+        result = self._loop.create_future()
+        sagas.own(result.cancel, result)
+
+        async def execute() -> None:
+            outcome = await self._retry(action, place, step)
+            self._send(partial(self.link.deliver, partial(_resolve, result, outcome)))
+
+        def start() -> None:
+            if not (result.done() or self._is_over):
+                self._steps.append(task := self._loop.create_task(execute()))
+                result.add_done_callback(lambda _: self._is_over or self.link.stop(task))
+
+        self.link.when_free(start)
+        return result
+
+    async def _retry(self, action: t.Action, place: str, step: t.Step) -> str | StepFailed:
+        for attempt in count(1):
+            try:
+                return await _with_timeout(
+                    self._world.serve(action, place, step, f"-{action} {place}")
+                )
+            except (OSError, TerminalError) as error:
+                failure, is_final = StepFailed(str(error)), isinstance(error, TerminalError)
+            if is_final or attempt == t.TRIES:
+                break
+            await asyncio.sleep(step.backoff + self._loop.latency())
+            while self._awaits_deadline:  # noqa: ASYNC110
+                await asyncio.sleep(1)
+            if self._is_over:
+                break
+        return failure
+
+    @property
+    def _awaits_deadline(self) -> bool:
+        """Whether the deadline has passed, but its cancellation has yet to arrive."""
+        is_overdue = self._loop.time() >= self._invocation.deadline
+        return is_overdue and not (self._siblings.has_received_cancel or self._is_over)
+
+    # --- Calls ------------------------------------------------------------------------------------
+
+    async def call(self, call: t.Call, place: str) -> Receipt:
+        result = self._invoke(self._prediction.make_invocation(call, place), call.mode == "await")
+        return {} if call.mode == "send" else await result
+
+    def _invoke(self, callee: _Invocation, is_owned: bool = True) -> asyncio.Future[Receipt]:
+        confirmed, ended = self._loop.create_future(), self._loop.create_future()
+        callee.on_end = lambda outcome: self.link.deliver(partial(_resolve, ended, outcome))
+        self._send(callee.start)
+        self.link.deliver(partial(confirmed.set_result, None))
+
+        def forward_cancellation(result: asyncio.Future[Receipt]) -> None:
+            if result.cancelled():
+                self._unconfirmed.append(confirmed)
+                self._send(callee.cancel)
+
+        result = asyncio.shield(ended)
+        if is_owned:
+            result.add_done_callback(forward_cancellation)
+            sagas.own(result.cancel, ended)
+            if not (_IS_CLEANUP.get() or self._siblings.is_cancelled or sagas.is_protected()):
+                self._calls.append((result, callee))
+        return result
+
+    # --- Everything else --------------------------------------------------------------------------
+
+    def start_work(self, node: t.Check | t.Call, place: str) -> asyncio.Future[Any]:
+        if isinstance(node, t.Check):
+            return self._start_step("check", place, node.step)
+        return self._invoke(self._prediction.make_invocation(node, place))
+
+    async def shield(self, node: t.Shield, scope: Scope) -> None:
+        body = self.perform_all(node.body, Scope(scope.place, self.receipt))
+        await asyncio.shield(sagas.detach(body))
+
+    async def timeout(self, node: t.Timeout, scope: Scope) -> bool:
+        was_cleanup = _IS_CLEANUP.get()
+        try:
+            return await super().timeout(node, scope)
+        finally:
+            _IS_CLEANUP.set(was_cleanup)
+
+    async def group(self, node: t.Group, scope: Scope) -> None:
+        with sagas.awaiting_group():
+            await super().group(node, scope)
+
+    def open_saga(self, saga: t.Saga) -> sagas.Saga:
+        return sagas.Saga(saga.continue_on_error)
+
+    def register_refund(self, saga: Any, node: t.Book, place: str) -> None:
+        def refund(handler: _Handler) -> Awaitable[Any]:
+            return handler.run_step("refund", place, node.refund)
+
+        if node.refunds_by_call:
+            saga.undo(self._invoke, _Invocation(self._prediction, t.Call(0), "", refund))
+        else:
+            saga.undo(refund, self)
+
+    async def perform_special(self, node: t.Node, place: str) -> object:
+        if isinstance(node, t.Continue):
+            raise _Continued(self.nodes[self.nodes.index(node) + 1 :], dict(self.receipt))
+        if isinstance(node, t.Ask):
+            await asyncio.sleep(node.seconds + self._loop.latency())
+            if node.is_rejected:
+                raise TerminalError(place)
+            return place
+        assert isinstance(node, t.Receive), node
+        return await self.signals.get()
+
+
+async def _with_timeout(coroutine: Awaitable[str]) -> str:
+    """Runs an attempt of a step. Unlike ``wait_for``, this cancels it at most once."""
+    attempt = asyncio.ensure_future(coroutine)
+    timer = asyncio.get_running_loop().call_later(t.STEP_TIMEOUT_S, attempt.cancel_once)
+    try:
+        await asyncio.wait([attempt])
+    finally:
+        timer.cancel()
+        attempt.cancel_once()
+        await asyncio.wait([attempt])
+    if attempt.cancelled():
+        raise TimeoutError
+    return attempt.result()
+
+
+def _resolve(future: asyncio.Future[Any], outcome: object) -> None:
+    if not future.done():
+        (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)

@@ -1,0 +1,29 @@
+"""Every invariant of the whole-product simulator notices a rule that the product has lost."""
+
+import pytest
+from tests.simulation.harness.product.edits.mutations import MUTATIONS as EDIT_MUTATIONS
+from tests.simulation.harness.product.edits.orders import INVARIANT_NAMES as EDIT_INVARIANTS
+from tests.simulation.harness.product.effects.invariants import INVARIANTS as TREE_INVARIANTS
+from tests.simulation.harness.product.effects.mutations import MUTATIONS as TREE_MUTATIONS
+from tests.simulation.harness.product.families import simulate
+from tests.simulation.harness.product.invariants import INVARIANTS
+from tests.simulation.harness.product.mutations import MUTATIONS, Mutation
+
+
+def test_every_invariant_has_a_mutation() -> None:
+    assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
+    assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
+    assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "mutation", [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS], ids=lambda mutation: mutation.rule
+)
+def test_mutation_is_noticed(mutation: Mutation) -> None:
+    intact = simulate(mutation.scenario)
+    assert not intact.violations, intact.ledger.format()
+    assert intact.cases[mutation.invariant], "the scenario doesn't reach the precondition"
+    with mutation.patch:
+        mutated = simulate(mutation.scenario)
+    assert mutation.invariant in mutated.violations, mutated.ledger.format()

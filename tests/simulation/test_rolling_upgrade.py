@@ -1,0 +1,207 @@
+"""Clusters whose nodes run different releases. Their replicas have the same tables."""
+
+import asyncio
+import json
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+from tests.simulation.harness.cluster.cluster_machine import Machine, NodeClient
+from tests.simulation.harness.cluster.cluster_status import apply_versions, is_fully_replicated
+from tests.simulation.harness.cluster.cluster_upgrade import (
+    UpgradedCluster,
+    old_releases_keep_workflows,
+)
+from tests.simulation.harness.cluster.simulated_cluster import (
+    TWO_ZONES,
+    Shape,
+    SimulatedCluster,
+    _led_count,
+)
+from tests.simulation.harness.cluster.simulated_zones import ZonedCluster
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.node.simulated_node import DAY_MS, PARTITIONS
+from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
+
+from perdure.cluster.protocol.membership import ZoneQuorum
+from perdure.core.errors import DataDirectoryTooNew
+from perdure.core.hashing import key_partition_key
+from perdure.core.ids import make_invocation_id, partition_of
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Success, Target
+from perdure.engine.tables.keys import object_group
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", batches(chosen(share=8), 5), ids=str)
+def test_upgraded_cluster_survives_random_faults(seeds: range) -> None:
+    """In the end, the tables of all replicas are identical."""
+    for seed in seeds:
+        with repeatable(seed):
+            run(seed, lambda loop, seed=seed: UpgradedCluster(loop, seed).run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
+def test_upgraded_cluster_with_zones_survives_random_faults(seed: int) -> None:
+    with repeatable(seed):
+        run(seed, lambda loop: UpgradedCluster(loop, seed, TWO_ZONES).run())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("zones", "switches"), [("aabb", True), ("abc", True), ("aab", False)])
+def test_zone_quorum_waits_for_the_last_upgrade(zones: str, switches: bool) -> None:
+    """Release 0.5.0 would recover a segment by counting nodes, and drop its zones."""
+
+    def has_switched(cluster: ZonedCluster) -> bool:
+        stored = cluster.cluster_meta()
+        has_zones = any(each.zones for meta in cluster.metas() for each in meta.chain)
+        return has_zones or stored.zone_quorum is ZoneQuorum.ON or stored.format != 1
+
+    async def main(loop: SimLoop) -> None:
+        cluster = ZonedCluster(loop, 1, Shape(nodes=len(zones), zones=zones))
+        for machine in cluster.machines:
+            machine.apply_version = 5
+        await cluster.start()
+        for machine in cluster.machines:
+            await cluster.until(cluster._has_leaders, "every partition has a leader")
+            await machine.end("stop")
+            await asyncio.sleep(5)
+            assert not has_switched(cluster)
+            machine.apply_version = APPLY_VERSION
+            await machine.start()
+        await asyncio.sleep(10)
+        assert has_switched(cluster) == switches
+        assert all(bool(meta.chain[-1].zones) == switches for meta in cluster.metas())
+        assert cluster.cluster_meta().format == (2 if switches else 1)
+        await cluster.end_all(cluster.machines, "kill")
+
+    run(1, main)
+
+
+def test_release_in_the_register_counts_until_a_node_reports() -> None:
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 1)
+        await cluster.start()
+        one, two, _ = cluster.machines
+        assert one.life is not None and two.life is not None
+        down, name = two.life.host.plane.joined.node, two.life.host.plane.joined.value.name
+        await two.end("stop")
+        await one.life.host.plane.membership.edit_node(down, partial(replace, software="0.5.0"))
+        await one.end("stop")
+        await one.start()
+        host = one.life.host
+        await cluster.until(lambda: host.plane.older_nodes(5) == [name], "the others have reported")
+        assert (host.older_nodes(5), host.older_nodes(6)) == ([], [name])
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(1, main)
+
+
+def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 1)
+        old = cluster.machines[2]
+        old.apply_version = 1
+        await cluster.start()
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
+        leader = next(machine for machine in cluster.machines[:2] if _led_count(machine))
+        group = await _run_workflow(cluster, leader, _key_led_by(leader))
+        assert _is_dropped(cluster, group)
+        await cluster._check_tables()
+        assert apply_versions(cluster) == {1}
+
+        await old.end("stop")
+        old.apply_version = APPLY_VERSION
+        await old.start()
+        await cluster.until(lambda: apply_versions(cluster) == {APPLY_VERSION}, "all are upgraded")
+        await cluster._check_tables()
+
+        await old.end("stop")
+        old.apply_version = 1
+        with pytest.raises(
+            DataDirectoryTooNew, match=f"needs release {VERSIONS[APPLY_VERSION]} or later"
+        ):
+            await old.start()
+        assert old.life is not None
+        await old.life.abort_start()
+        old.life = None
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    with old_releases_keep_workflows():
+        run(1, main)
+
+
+def test_tables_of_old_leader_are_compared_after_upgrade() -> None:
+    """The old release keeps what the others drop, and only the digests show it."""
+
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 1)
+        old = cluster.machines[2]
+        old.apply_version = 1
+        await cluster.start()
+        await cluster.until(lambda: is_fully_replicated(cluster), "all nodes hold every partition")
+        await cluster.until(lambda: _led_count(old) > 0, "the old release leads, too")
+        group = await _run_workflow(cluster, old, _key_led_by(old))
+        assert not _is_dropped(cluster, group)
+        await old.end("stop")
+        old.apply_version = APPLY_VERSION
+        await old.start()
+        await cluster.until(lambda: _is_dropped(cluster, group), "the odd tables are replaced")
+        await cluster._check_tables()
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    with old_releases_keep_workflows():
+        run(1, main)
+
+
+def _is_dropped(cluster: SimulatedCluster, group: bytes) -> bool:
+    """Returns True if no replica has state of the workflow."""
+    return all(
+        local.processor.store.state.is_empty(group)
+        for life in cluster.lives()
+        for local in life.host.partitions
+    )
+
+
+def _key_led_by(machine: Machine) -> str:
+    """Returns a key in a partition that the machine leads."""
+    assert machine.life is not None
+    led = [partition for partition, _ in machine.life.host.plane.leaderships.led()]
+    return next(
+        key
+        for key in map(str, range(20))
+        if partition_of(key_partition_key(key), PARTITIONS) in led
+    )
+
+
+async def _run_workflow(cluster: SimulatedCluster, leader: Machine, key: str) -> bytes:
+    """Calls a workflow that leaves state behind and isn't retained. Returns the state's group.
+
+    When this returns, all replicas have applied its end.
+    """
+    ended: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+    partition_key, life = key_partition_key(key), leader.life
+    assert life is not None
+    id = make_invocation_id(partition_key, 1)
+    worker = Target("Worker", "go", None, HandlerKind.SERVICE)
+    body = input_entry([], json.dumps([["flow", key]]).encode())
+    command = Invoke(id, worker, Source(SourceKind.INGRESS), None, 0, None, DAY_MS, 0, body)
+    client = NodeClient(life)
+    client.propose(
+        command, partition_key, lambda _: client.wait(id, ended.set_result), ended.set_exception
+    )
+    assert await ended == Success(b"[1]")
+    stores = [
+        local.processor.store
+        for life in cluster.lives()
+        for local in life.host.partitions
+        if local.processor.partition == partition_of(partition_key, PARTITIONS)
+    ]
+    await cluster.until(lambda: len({store.applied_lsn for store in stores}) == 1, "all is applied")
+    return object_group("Flow", key)

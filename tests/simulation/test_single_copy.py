@@ -1,0 +1,67 @@
+"""With one copy of each record, followers read the log from the leader's replica."""
+
+import asyncio
+
+import pytest
+from tests.simulation.harness.cluster.cluster_machine import ClusterLife
+from tests.simulation.harness.cluster.cluster_monitor import watching
+from tests.simulation.harness.cluster.simulated_cluster import Shape, SimulatedCluster
+from tests.simulation.harness.environment.loop import SimLoop, run
+from tests.simulation.harness.node.simulated_node import PARTITIONS
+from tests.simulation.harness.seeds import chosen, one_by_one, repeatable
+
+from perdure.admin.maintenance.cluster_status import MaintenanceResults, read_cluster_status
+from perdure.admin.metrics.readiness import readiness_blockers
+from perdure.cluster.log.log_follower import Follower
+from perdure.cluster.log.segment_log import SegmentLog
+from perdure.cluster.protocol.membership import Addresses
+
+pytestmark = pytest.mark.slow
+
+_SHAPE = Shape(nodes=2, replication=1, replicas=2)
+
+
+def _blockers(life: ClusterLife) -> list[str]:
+    status = read_cluster_status(life.host, Addresses(""), MaintenanceResults())
+    return [*readiness_blockers(status, {})]
+
+
+async def _join_idle_cluster(loop: SimLoop) -> None:
+    cluster = SimulatedCluster(loop, 1, _SHAPE)
+    with watching(cluster.monitor):
+        await cluster.make()
+        for machine in cluster.machines:
+            await machine.start()
+            await cluster.until(cluster._has_leaders, "every partition has a leader")
+            await asyncio.sleep(20)
+        cluster.check_lives()
+        for partition in range(PARTITIONS):
+            first, second = (
+                life.host.partitions[partition].processor.store.applied_lsn
+                for life in cluster.lives()
+            )
+            assert first == second > 0
+        assert [_blockers(life) for life in cluster.lives()] == [[], []]
+        for machine in cluster.machines:
+            await machine.end("kill")
+
+
+@pytest.mark.parametrize("old_role", ["none", "leader", "follower"])
+def test_follower_reaches_the_end_of_an_idle_log(
+    old_role: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """``old_role`` behaves as in release 0.5.0."""
+    if old_role == "leader":
+        monkeypatch.setattr(SegmentLog, "_release_locally", lambda *_: None)
+    elif old_role == "follower":
+        monkeypatch.setattr(Follower, "_release_only_copy", lambda *_: None)
+    run(1, _join_idle_cluster)
+
+
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=32)))
+def test_followers_of_old_leaders_apply_only_committed_records(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SegmentLog, "_release_locally", lambda *_: None)
+    with repeatable(seed):
+        run(seed, lambda loop: SimulatedCluster(loop, seed, _SHAPE).run())

@@ -1,0 +1,82 @@
+"""Replicas with other tables than the rest are found by their digests, and copy the right ones."""
+
+import pytest
+from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
+from tests.simulation.harness.environment.loop import SimLoop, run
+
+from perdure.cluster.protocol.table_digests import TablesComparison, live_replicas
+from perdure.engine.tables.keys import object_group, state_suffix
+from perdure.engine.tables.objects import StateEntry
+from perdure.node.runtime.table_comparison import compare_now
+from perdure.storage.kv_store import Snapshot
+
+PARTITION = 1
+
+
+@pytest.mark.parametrize("is_leader", [False, True], ids=["follower", "leader"])
+def test_wrong_tables_are_replaced(is_leader: bool) -> None:
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 4)
+        await cluster.start()
+        await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
+        found = await _compare(cluster)
+        assert (found.right, found.wrong) == ((1, 2, 3), ())
+
+        (wrong,) = [
+            life
+            for life in cluster.lives()
+            if (PARTITION in dict(life.host.plane.leaderships.led())) is is_leader
+        ][:1]
+        store = wrong.host.partitions[PARTITION].processor.store
+        store.state.put(object_group("Counter", "x"), state_suffix(b"n"), StateEntry(b"n", b"1"))
+        found = await _compare(cluster)
+        assert found.wrong == (wrong.host.identity.node_id,)
+
+        comparer = wrong.host.table_comparer
+        await cluster.until(lambda: comparer.replaced_count == 1, "the tables are replaced")
+        await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
+        found = await _compare(cluster)
+        assert (found.right, found.wrong) == ((1, 2, 3), ())
+        await cluster._check_tables()
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+def test_comparison_is_repeated_for_a_replica_that_has_missed_it() -> None:
+    """It copied the tables of another replica, which had the record already."""
+
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 5)
+        await cluster.start()
+        await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
+        missing = cluster.lives()[1].host.partitions[PARTITION].processor
+        compute = missing.on_comparison
+
+        def miss(lsn: int, snapshot: Snapshot) -> None:
+            snapshot.close()
+            missing.on_comparison = compute
+
+        missing.on_comparison = miss
+        found = await _compare(cluster)
+        assert missing.on_comparison is compute
+        assert (found.right, found.wrong) == ((1, 2, 3), ())
+        assert loop.time() < 60
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(5, main)
+
+
+def _is_whole(cluster: SimulatedCluster) -> bool:
+    plane = cluster.lives()[0].host.plane
+    meta = plane.membership.partitions[PARTITION]
+    return len(live_replicas(plane.detector, PARTITION, meta)) == 3
+
+
+async def _compare(cluster: SimulatedCluster) -> TablesComparison:
+    """Compares the tables at the request of an operator, on a node that may not lead."""
+    host = cluster.lives()[0].host
+    await cluster.until(lambda: host.plane.common_apply_version() > 1, "all have reported")
+    return await compare_now(host.plane, host.gateway, PARTITION)

@@ -1,0 +1,208 @@
+"""Installs the Helm chart as the manual says, and upgrades and scales it under calls."""
+
+import json
+import secrets
+from pathlib import Path
+
+import pytest
+from tests.support.polling import wait_for
+from tests.system.containers import nodes
+from tests.system.containers.kubernetes import STORAGE_CLASS, get, kubectl
+from tests.system.containers.lab import output, run, say
+from tests.system.containers.nodes import perdure, wait_updated
+from tests.system.containers.pods import STORE_KEYS, STORE_SETTINGS
+from tests.system.containers.programs import IMAGE, IMAGE_WITHOUT_COMMAND, finish_purchase
+from tests.system.containers.recipe import read_commands
+from tests.system.process.previous_release import RELEASE_COMMITS
+from tools.repository import ROOT
+
+_CHART = ROOT / "deploy" / "chart"
+_PROGRAM = "/app/shop.py"
+_WORKERS = "deployment/perdure-workers"
+_BUILD = "docker build"
+_FIT_LAB = "--set=oneMachine=true,resources.requests.cpu=100m,resources.requests.memory=256Mi"
+_WAITING = 20  # invocations that must survive the scale-down
+
+
+def build_readme_image() -> str:
+    """Builds the shop's image with the README's commands, and returns its name."""
+    for line in read_commands("helm"):
+        if _BUILD in line:
+            _shell(line.replace(" --push", ""))  # the lab has no registry
+    return f"{IMAGE}:v1"
+
+
+def run_chart(folder: Path) -> None:
+    """Replaces the nodes of the manifests by those of the chart, and upgrades them."""
+    _follow_readme()
+    _upgrade_earlier_chart(folder)
+    _install_with_workers()
+    _update_workers()
+    _move_program_to_nodes()
+    _scale_up()
+    _refuse_scale_down()
+    _scale_down()
+
+
+def _follow_readme() -> None:
+    say("following the README")
+    kubectl("delete", "namespace", "perdure")
+    kubectl("create", "namespace", "perdure")
+    install, call, add_node = (line for line in read_commands("helm") if _BUILD not in line)
+    notes = _shell(f"{install} {_FIT_LAB}")
+    assert "This release has no backup" in notes, notes
+    assert "payment 1, 9 left" in _shell(call)
+    _shell(add_node)
+    kubectl("rollout", "status", "statefulset/perdure", "--timeout=300s")
+    _check_members(4)
+    assert "payment 1, 8 left" in _shell(call)
+
+
+def _shell(line: str) -> str:
+    say(f"  {line}")
+    return run("env", f"--chdir={ROOT}", "sh", "-c", line)
+
+
+def _upgrade_earlier_chart(folder: Path) -> None:
+    say("installing the Helm chart of 0.8.0, and adding a node with kubectl")
+    archive = folder / "deploy.tar"
+    run("git", "-C", ROOT, "archive", "--output", archive, RELEASE_COMMITS["0.8.0"], "deploy")
+    run("tar", "--extract", "--file", archive, "--directory", folder)
+    _install(folder / "deploy" / "chart", f"image.repository={IMAGE}")
+    kubectl("scale", "statefulset/perdure", "--replicas=4")
+    wait_updated()
+    say("upgrading the chart and the image")
+    with nodes.calls("Shop"):
+        # This option also reuses the earlier chart's default of three replicas.
+        with pytest.raises(RuntimeError, match="Upgrade with replicas=4"):
+            _helm("upgrade", _CHART, "--reuse-values", "--set=image.tag=2")
+        _upgrade("image.tag=2")
+    _check_members(4)
+
+
+def _install_with_workers() -> None:
+    say("installing the Helm chart with separate workers")
+    image = f"image.repository={IMAGE_WITHOUT_COMMAND}"
+    notes = _install(_CHART, image, f"workers.program={_PROGRAM}")
+    assert "WARNING" not in notes, notes
+    say("running the commands in its notes")
+    commands = [line for line in notes.splitlines() if line.startswith("  ")]
+    script = "\n".join(line for line in commands if "port-forward" not in line)
+    assert "Shop" in run("sh", "-ec", script)
+    wait_updated()
+
+
+def _update_workers() -> None:
+    before = get("statefulset", "perdure")["status"]["updateRevision"]
+    (invocation,) = _start_purchases(1)
+    with nodes.calls("Shop"):
+        say("giving the workers a wrong API key")
+        _upgrade("workers.env.PERDURE_AUTH_TOKEN=mistyped")
+        wait_for(_has_unready_worker, what="a failed readiness probe", timeout=120)
+        status = get(_WORKERS)["status"]
+        assert (status["replicas"], status["readyReplicas"]) == (2, 1), status
+        say("rolling back, and updating the workers")
+        run("helm", "rollback", "perdure", "--namespace=perdure")
+        _upgrade("workers.image.tag=2", "workers.replicas=2")
+        kubectl("rollout", "status", _WORKERS, "--timeout=300s")
+        wait_for(lambda: len(_list_workers()) == 2, what="the old workers' exit", timeout=120)
+    assert finish_purchase(nodes.ingress(), invocation) == [1, 2]
+    assert get("statefulset", "perdure")["status"]["updateRevision"] == before
+
+
+def _has_unready_worker() -> bool:
+    events = output("kubectl", "get", "events").splitlines()
+    newest = _list_workers()[-1]
+    return any(newest in line and "statuscode: 503" in line for line in events)
+
+
+def _list_workers() -> list[str]:
+    """Returns the names of the workers' pods, oldest first."""
+    label, order = "app.kubernetes.io/name=perdure-workers", ".metadata.creationTimestamp"
+    pods = get("pods", f"--selector={label}", f"--sort-by={order}")["items"]
+    return [pod["metadata"]["name"] for pod in pods]
+
+
+def _move_program_to_nodes() -> None:
+    with nodes.calls("Shop"):
+        say("adding a node with kubectl")
+        kubectl("scale", "statefulset/perdure", "--replicas=4")
+        wait_updated()
+        say("upgrading the image, with the program and a second engine process in each pod")
+        _upgrade("image.tag=2", f"program={_PROGRAM}", "engineProcesses=2")
+        _upgrade("workers.replicas=0")
+        wait_for(lambda: not _list_workers(), what="the workers' exit", timeout=120)
+    assert "perdure-2-p2" in nodes.status(), nodes.status()
+    _check_members(4)
+
+
+def _scale_up() -> None:
+    say("adding a fifth node, and a third copy of the log")
+    with nodes.calls("Shop"):
+        _upgrade("replicas=5", options=("--force-conflicts",))  # kubectl owns the count
+        perdure("cluster", "copies", "--log=3", "--yes")
+        wait_updated()
+    assert len(nodes.voters()) == 5, nodes.status()
+
+
+def _refuse_scale_down() -> None:
+    say("scaling down without lowering the number of copies")
+    with pytest.raises(RuntimeError, match="perdure-scale-down"):
+        _upgrade("replicas=3")
+    log = output("kubectl", "logs", "job/perdure-scale-down")
+    assert "perdure cluster copies --log 2" in log, log
+    _check_members(5)
+
+
+def _scale_down() -> None:
+    say("scaling down from five nodes to three")
+    waiting = _start_purchases(_WAITING)
+    with nodes.calls("Shop"):
+        perdure("cluster", "copies", "--log=2", "--yes")
+        _upgrade("replicas=3")
+        # A claim is deleted only once its pod is gone.
+        kubectl("delete", "pvc", "data-perdure-3", "data-perdure-4", "--timeout=300s")
+    _check_members(3)
+    assert sorted(nodes.voters()) == list(nodes.NODES), nodes.status()
+    ingress = nodes.ingress()
+    for invocation in waiting:
+        assert finish_purchase(ingress, invocation) == [2, 2]
+
+
+def _start_purchases(count: int) -> list[str]:
+    ingress = nodes.ingress()
+    return [ingress.send("Shop", "buy").json()["invocationId"] for _ in range(count)]
+
+
+def _check_members(count: int) -> None:
+    members = json.loads(perdure("nodes", "list", "--json"))["nodes"]
+    hosts = {member.get("host", member["name"]) for member in members}
+    assert hosts == {f"perdure-{number}" for number in range(count)}, members
+    assert get("statefulset", "perdure")["spec"]["replicas"] == count
+
+
+def _install(chart: Path, *changes: str) -> str:
+    """Installs a chart in an empty namespace, and returns Helm's output."""
+    kubectl("delete", "namespace", "perdure")
+    values = {
+        "image.tag": "1",
+        "ingress.host": "perdure.example.com",
+        "secrets.cluster": secrets.token_hex(),
+        "snapshots.destination": f"s3://my-bucket/chart-{secrets.token_hex(4)}",
+        "storage.class": STORAGE_CLASS,
+        "storage.size": "1Gi",
+        "zonesFromNodes": "true",
+    }
+    values |= {f"settings.{name}": value for name, value in STORE_SETTINGS.items()}
+    values |= {f"secrets.credentials.{name}": value for name, value in STORE_KEYS.items()}
+    options = [f"--set={change}" for change in (*map("=".join, values.items()), *changes)]
+    return _helm("install", chart, "--create-namespace", _FIT_LAB, *options)
+
+
+def _upgrade(*changes: str, options: tuple[str, ...] = ()) -> None:
+    _helm("upgrade", _CHART, "--reset-then-reuse-values", f"--set={','.join(changes)}", *options)
+    wait_updated()
+
+
+def _helm(verb: str, chart: Path, *options: str) -> str:
+    return run("helm", verb, "perdure", chart, "--namespace=perdure", "--timeout=10m", *options)

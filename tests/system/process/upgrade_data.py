@@ -1,0 +1,170 @@
+"""Records data for test_upgrade: ``python -m tests.system.process.upgrade_data OUT.tar.xz``.
+
+``SERVER_PATH`` names the ``src`` of the checkout that is to fill them. OUT then holds ``node``: the
+directory of a node that was killed with invocations in every state; ``sets``: its snapshots;
+``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
+one of a cluster. The test passes five minutes later, when the longest timer is due.
+"""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.polling import until
+from tests.support.ports import free_port, free_ports
+from tests.support.server_process import ServerProcess
+from tests.system.process.calls import post_json, request
+
+# As long as a directory is to be of use: results must not expire.
+RETENTION = "36500d"
+PAUSED_AFTER = 2
+SECRET = "a secret of tests alone"
+_SOCKETS = shutil.ignore_patterns("socket", "*.sock")
+
+
+class UpgradeServices(ManagedProcess):
+    """The process of ``upgrade_services``; ``steps`` are those that ran in its lives."""
+
+    def __init__(self, folder: Path) -> None:
+        self.port = free_port()
+        self.steps_file = folder / "steps.log"
+        module = (sys.executable, "-m", "tests.system.process.upgrade_services")
+        environment = {"PORT": str(self.port), "STEPS_FILE": str(self.steps_file)}
+        super().__init__("services", module, folder / "services.log", environment)
+
+    @property
+    def steps(self) -> list[str]:
+        return self.steps_file.read_text().splitlines() if self.steps_file.exists() else []
+
+
+async def statuses(port: int) -> dict[str, str]:
+    """Returns the status of each invocation by its target."""
+    found = (await request(port, "GET", "/perdure/invocations?limit=100")).json()["invocations"]
+    return {row["target"]: row["status"] for row in found}
+
+
+async def fill(server: ServerProcess, services: UpgradeServices) -> None:
+    """Brings invocations into every state."""
+    ingress, admin = server.ingress_port, server.admin_port
+    await wait_listening(services, services.port)
+    await server.register(services.port)
+    for service in ("Stock", "Order", "Bank"):
+        body = b'{"idempotency_retention": "%b", "journal_retention": "%b"}' % (
+            RETENTION.encode(),
+            RETENTION.encode(),
+        )
+        response = await request(
+            admin, "PATCH", f"/services/{service}", body, {"content-type": "application/json"}
+        )
+        assert response.status == 200, response
+    key = {"idempotency-key": "first", "content-type": "application/json"}
+    assert (await request(ingress, "POST", "/Stock/tea/add", b"10", key)).json() == 10
+    assert (await post_json(ingress, "/Stock/milk/add", 5)).json() == 5
+    for path, argument in (
+        ("/Order/o1/place/send", "tea"),  # suspended: waits for a promise
+        ("/Stock/milk/hold/send", 2),  # suspended: waits for an awakeable, and holds the key
+        ("/Bank/transfer/send", 300),  # suspended: sleeps past the end of this program
+        ("/Bank/audit/send", 1999),  # paused: fails until it gives up
+    ):
+        assert (await post_json(ingress, path, argument)).status == 202, path
+    await _wait(admin, "Order/o1/place", "suspended")
+    await _wait(admin, "Stock/milk/hold", "suspended")
+    await post_json(ingress, "/Stock/milk/add/send", 1)  # pending: behind the key
+    await post_json(ingress, f"/Stock/tea/add/send?delay={RETENTION}", 1)  # scheduled
+    await _wait(admin, "Bank/audit", "paused")
+
+
+async def _wait_for_backup(port: int) -> bool:
+    """Waits until continuous backup has caught up. Returns False if the release doesn't have it."""
+    status = await until(
+        lambda: request(port, "GET", "/perdure/snapshots"),
+        lambda response: not response.json().get("backup_lag_ms"),
+    )
+    return "backup_lag_ms" in status.json()
+
+
+async def _wait(port: int, target: str, status: str) -> None:
+    await until(lambda: statuses(port), lambda seen: seen.get(target) == status)
+
+
+def server_flags(bucket: Path) -> list[str]:
+    """Settings of the server: a destination for snapshots, and a pause after two attempts."""
+    settings = (
+        f"snapshots.destination=file://{bucket}",
+        f"retry.attempts-max={PAUSED_AFTER}",
+        "retry.initial-interval=10ms",
+        "invoker.inactivity-timeout=1s",
+    )
+    return [part for setting in settings for part in ("--set", setting)]
+
+
+async def _record(folder: Path, environment: dict[str, str]) -> None:
+    server = ServerProcess(folder, flags=server_flags(folder / "bucket"))
+    server.environment.update(environment)
+    services = UpgradeServices(folder)
+    try:
+        services.start()
+        server.start()
+        await server.wait_healthy()
+        await _wait_for_backup(server.admin_port)  # so that all invocations are in increments
+        await fill(server, services)
+        if await _wait_for_backup(server.admin_port):
+            shutil.copytree(folder / "bucket", folder / "chain")
+        assert (await post_json(server.admin_port, "/perdure/snapshots", {})).status == 200
+        server.kill()
+        shutil.copytree(server.data, folder / "node", ignore=_SOCKETS)
+        server.start()  # a clean stop, and then the first node of a cluster
+        await server.wait_healthy()
+        server.terminate()
+        server.environment.update(cluster_settings(folder))
+        subprocess.run(  # noqa: ASYNC221 (nothing else runs)
+            [*server.command[:3], "cluster", "promote", "--base-dir", str(server.base_dir)],
+            cwd=ROOT,
+            env={**clean_environment(), **server.environment, "PERDURE_NODE_NAME": "n1"},
+            check=True,
+        )
+        server.start()
+        await server.wait_healthy()
+        server.kill()
+        shutil.copytree(server.data, folder / "cluster", ignore=_SOCKETS)
+    finally:
+        server.close()
+        services.close()
+
+
+def cluster_settings(folder: Path) -> dict[str, str]:
+    """Returns the settings of a cluster of one node."""
+    secret = folder / "secret"
+    secret.write_text(SECRET)
+    secret.chmod(0o600)
+    address = f"127.0.0.1:{free_ports(2)}"
+    return {
+        "PERDURE_CLUSTER__SECRET_FILE": str(secret),
+        "PERDURE_CLUSTER__MEMBERS": f"n1={address}",
+        "PERDURE_CLUSTER__BIND_ADDRESS": address,
+        "PERDURE_CLUSTER__REPLICATION": "1",
+    }
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        environment = {}
+        if path := os.environ.get("SERVER_PATH"):
+            environment["PYTHONPATH"] = path
+        asyncio.run(_record(folder, environment))
+        with tarfile.open(sys.argv[1], "w:xz") as archive:
+            for part, at in (("node", "node"), ("cluster", "cluster"), ("bucket", "sets")):
+                archive.add(folder / part, at)
+            if (folder / "chain").exists():
+                archive.add(folder / "chain", "chain")
+
+
+if __name__ == "__main__":
+    main()
