@@ -26,14 +26,17 @@ dead replica, because waiting longer would fill the remaining disks.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import assert_never
 
 import msgspec
+from msgspec.structs import replace
 
+from perdure.cluster.protocol.failure_detector import ReplicaReport
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.membership import ClusterMeta, Nodes, ZoneQuorum
+from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.core.invariant import invariant
 from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
 
@@ -104,6 +107,72 @@ class TrimStatistics(msgspec.Struct, frozen=True):
     floor_age_ms: int
 
 
+class TrimFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """What a partition's leader knows when it considers trimming the log."""
+
+    cluster: ClusterMeta
+    nodes: Nodes
+    replicas: Replicas
+    # The latest report from each replica's current process, if it has sent one.
+    reports: Mapping[NodeId, ReplicaReport | None]
+    # How long each dead node has been gone.
+    dead_ms: Mapping[NodeId, int]
+    committed_lsn: int
+    archived_lsn: int | None
+    # The size of this node's log, for all partitions.
+    log_bytes: int
+    is_disk_full: bool
+    # Whether the log holds erased data that must be removed soon.
+    is_urgent: bool
+
+
+def adapt_policy(configured: TrimPolicy, facts: TrimFacts) -> TrimPolicy:
+    """Adapts the configured policy to the cluster's size and to pending erasures.
+
+    To preserve redundancy, ``copies_min`` is the log's replication factor, capped at the intended
+    number of replicas.
+    """
+    delay_ms = configured.delay_ms
+    return replace(
+        configured,
+        copies_min=min(facts.cluster.replication, _replicas_wanted(facts)),
+        delay_ms=min(delay_ms, TRIM_NEW_REPLICA_MS) if facts.is_urgent else delay_ms,
+    )
+
+
+def gather_durability(policy: TrimPolicy, facts: TrimFacts) -> Durability:
+    """Returns the positions that trimming may rely on.
+
+    The tables of an under-replicated partition don't count, because without a snapshot, its future
+    replicas need the log.
+    """
+    domains = failure_domains(facts.nodes)
+    # All partitions share one disk, so the size of the whole log is a proxy for a replica's lag.
+    lag_bytes = DEAD_REPLICA_LAG_BYTES_MAX + 1 if facts.is_disk_full else facts.log_bytes
+
+    def describe(node: NodeId) -> ReplicaDurability:
+        report = facts.reports.get(node)
+        return ReplicaDurability(
+            node=node,
+            durable_lsn=report.durable_lsn if report is not None else 0,
+            dead_ms=facts.dead_ms.get(node),
+            lag_bytes=lag_bytes,
+            domain=domains.get(node),
+        )
+
+    is_replicated = len(facts.replicas.current) >= _replicas_wanted(facts)
+    return Durability(
+        committed_lsn=facts.committed_lsn,
+        archived_lsn=facts.archived_lsn,
+        replicas=[describe(node) for node in facts.replicas.all_nodes] if is_replicated else [],
+        domains_min=required_domains(
+            policy,
+            [describe(node) for node in domains],
+            has_zone_quorum=facts.cluster.zone_quorum is ZoneQuorum.ON,
+        ),
+    )
+
+
 def trim_floor(policy: TrimPolicy, durability: Durability) -> int:
     """Returns the highest LSN that the policy allows to be trimmed, or 0."""
     return min(*_bounds(policy, durability), _lsn_of_domains(durability), durability.committed_lsn)
@@ -132,6 +201,12 @@ def required_domains(
     """
     domains = {each.domain for each in nodes if has_zone_quorum or _is_required(each)} - {None}
     return min(2, len(domains), policy.copies_min or 1)
+
+
+def _replicas_wanted(facts: TrimFacts) -> int:
+    """Returns how many replicas a partition should have, limited by the number of nodes."""
+    workers = sum(node.may_work for node in facts.nodes.values())
+    return min(facts.cluster.partition_replicas, workers)
 
 
 def _lsn_of_domains(durability: Durability) -> int:

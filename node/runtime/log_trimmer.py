@@ -4,34 +4,30 @@ The leader trims its open segment on all replicas and removes closed segments fr
 node then deletes the log files that contain no live records. A replica that needs trimmed records
 downloads tables instead, from a snapshot or another replica.
 
-Without snapshots, an under-replicated partition is never trimmed, because its new replicas need the
-log from the first record.
+``trim_policy`` decides how far to trim.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping
 
 import msgspec
-from msgspec.structs import replace
 
 from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import ZoneQuorum
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.trim_policy import (
-    Durability,
     DurabilityMode,
-    ReplicaDurability,
     TrimCore,
+    TrimFacts,
     TrimPolicy,
     TrimStatistics,
-    failure_domains,
-    required_domains,
+    adapt_policy,
+    gather_durability,
 )
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_NEW_REPLICA_MS
+from perdure.core.limits import TRIM_NEW_REPLICA_MS
 from perdure.core.structured_logging import logger
 from perdure.node.runtime.partition_replica import PartitionReplica
 
@@ -73,7 +69,8 @@ class LogTrimmer:
         self._plane = ports.plane
         self._cores: dict[tuple[int, int], TrimCore] = {}
         self._gone_since: dict[NodeId, int] = {}
-        self._lag_bytes = 0
+        self._log_bytes = 0
+        self._is_disk_full = False
 
     async def run(self, recycle: Callable[[], None]) -> None:
         """Periodically trims every partition that this node leads, until cancelled.
@@ -85,9 +82,8 @@ class LogTrimmer:
             self._update_gone_nodes()
             led = self._plane.leaderships.led()
             self._cores = {term: core for term, core in self._cores.items() if term in led}
-            # All partitions share one disk, so use the size of the whole log as a proxy for lag.
-            is_full = self._ports.is_disk_full()
-            self._lag_bytes = DEAD_REPLICA_LAG_BYTES_MAX + 1 if is_full else self._ports.log_bytes()
+            self._log_bytes = self._ports.log_bytes()
+            self._is_disk_full = self._ports.is_disk_full()
             for partition, epoch in led:
                 try:
                     await self._trim_partition(partition, epoch)
@@ -108,26 +104,12 @@ class LogTrimmer:
 
     async def _trim_partition(self, partition: int, epoch: int) -> None:
         meta = self._plane.membership.partitions[partition]
-        core = self._cores.get((partition, epoch))
-        if core is None:
-            core = self._cores[partition, epoch] = TrimCore(self._policy(), meta.trim_lsn - 1)
-        delay_ms = self._ports.policy.delay_ms
-        if self._ports.is_urgent(partition):
-            delay_ms = min(delay_ms, TRIM_NEW_REPLICA_MS)
-        core.policy = replace(core.policy, delay_ms=delay_ms)
         replica = self._ports.replicas[partition]
-        domains = failure_domains(self._plane.membership.nodes)
-        replicas = [self._durability(n, partition, domains.get(n)) for n in meta.replicas.all_nodes]
-        nodes = [self._durability(node, partition, domain) for node, domain in domains.items()]
-        cluster = self._plane.membership.cluster
-        has_zone_quorum = cluster is not None and cluster.zone_quorum is ZoneQuorum.ON
-        durability = Durability(
-            committed_lsn=replica.committed_lsn,
-            archived_lsn=self._ports.archived_lsn(partition),
-            replicas=replicas if len(meta.replicas.current) >= self._replicas_wanted() else [],
-            domains_min=required_domains(self._policy(), nodes, has_zone_quorum=has_zone_quorum),
-        )
-        due = core.step(self._now(), durability)
+        facts = self._read_facts(partition)
+        policy = adapt_policy(self._ports.policy, facts)
+        core = self._cores.setdefault((partition, epoch), TrimCore(policy, meta.trim_lsn - 1))
+        core.policy = policy
+        due = core.step(self._now(), gather_durability(policy, facts))
         if due is None:
             return
         replica.trim(due + 1)
@@ -137,38 +119,22 @@ class LogTrimmer:
                 partition, lambda known: _trim_chain(known, due + 1)
             )
 
-    def _policy(self) -> TrimPolicy:
-        """Adapts the configured trim policy to the current cluster.
-
-        Without snapshots, a record can be trimmed only after enough replicas have flushed it. The
-        policy's ``copies_min`` field says how many. To preserve redundancy, this number is the
-        log's replication factor, capped at the intended number of replicas.
-        """
-        cluster = self._plane.membership.cluster
-        assert cluster is not None  # known before any partition is led
-        return replace(
-            self._ports.policy, copies_min=min(cluster.replication, self._replicas_wanted())
-        )
-
-    def _replicas_wanted(self) -> int:
-        """Returns how many replicas a partition should have, limited by the number of nodes."""
-        membership = self._plane.membership
-        assert membership.cluster is not None
-        workers = sum(value.may_work for value in membership.nodes.values())
-        return min(membership.cluster.partition_replicas, workers)
-
-    def _durability(self, node: NodeId, partition: int, domain: str | None) -> ReplicaDurability:
-        gone_since = self._gone_since.get(node)
-        dead_ms = self._now() - gone_since if gone_since is not None else None
-        detector = self._plane.detector
-        run = detector.writer(node)
-        report = detector.replica_report(run, partition) if run is not None else None
-        return ReplicaDurability(
-            node=node,
-            durable_lsn=report.durable_lsn if report is not None else 0,
-            dead_ms=dead_ms,
-            lag_bytes=self._lag_bytes,
-            domain=domain,
+    def _read_facts(self, partition: int) -> TrimFacts:
+        membership, detector, now = self._plane.membership, self._plane.detector, self._now()
+        assert membership.cluster is not None  # known before any partition is led
+        replicas = membership.partitions[partition].replicas
+        writers = filter(None, map(detector.writer, replicas.all_nodes))
+        return TrimFacts(
+            cluster=membership.cluster,
+            nodes=membership.nodes,
+            replicas=replicas,
+            reports={each.node: detector.replica_report(each, partition) for each in writers},
+            dead_ms={node: now - since for node, since in self._gone_since.items()},
+            committed_lsn=self._ports.replicas[partition].committed_lsn,
+            archived_lsn=self._ports.archived_lsn(partition),
+            log_bytes=self._log_bytes,
+            is_disk_full=self._is_disk_full,
+            is_urgent=self._ports.is_urgent(partition),
         )
 
     def _update_gone_nodes(self) -> None:

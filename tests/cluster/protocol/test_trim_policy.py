@@ -5,16 +5,27 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from perdure.cluster.protocol.failure_detector import ReplicaReport, Role
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import NodeMeta, WorkerState, mark_lost
+from perdure.cluster.protocol.membership import (
+    ClusterMeta,
+    NodeMeta,
+    WorkerState,
+    ZoneQuorum,
+    mark_lost,
+)
+from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.cluster.protocol.trim_policy import (
     DEAD_REPLICA_LAG_MS_MAX,
     Durability,
     DurabilityMode,
     ReplicaDurability,
     TrimCore,
+    TrimFacts,
     TrimPolicy,
+    adapt_policy,
     failure_domains,
+    gather_durability,
     required_domains,
     trim_floor,
 )
@@ -321,3 +332,78 @@ def test_zone_that_is_down_does_not_fill_the_disks_of_the_last_one(
     domains = required_domains(policy, nodes, has_zone_quorum=has_zone_quorum)
     found = Durability(committed_lsn=100, archived_lsn=None, replicas=replicas, domains_min=domains)
     assert trim_floor(policy, found) == floor
+
+
+def _nodes(zones):
+    return {n: NodeMeta(f"n{n}", 1, 1, f"0{n}", zone=zone) for n, zone in enumerate(zones, 1)}
+
+
+def _reports(*durable_lsns):
+    """Returns reports from replicas that have applied every record, but flushed only some."""
+    return {
+        node: ReplicaReport(0, Role.FOLLOWER, 1, applied_lsn=100, durable_lsn=lsn)
+        for node, lsn in enumerate(durable_lsns, 1)
+    }
+
+
+CLUSTER = ClusterMeta(1, "test", "00", 1, replication=2, partition_replicas=3)
+FACTS = TrimFacts(
+    cluster=CLUSTER,
+    nodes=_nodes("aaa"),
+    replicas=Replicas((1, 2, 3)),
+    reports=_reports(90, 70, 20),
+    dead_ms={},
+    committed_lsn=100,
+    archived_lsn=None,
+    log_bytes=0,
+    is_disk_full=False,
+    is_urgent=False,
+)
+TOO_LONG_MS = DEAD_REPLICA_LAG_MS_MAX + 1
+ZONE_DOWN = {"nodes": _nodes("aab"), "dead_ms": {3: TOO_LONG_MS}}
+DRAINING = NodeMeta("n3", 1, 1, "03", worker=WorkerState.DRAINING)
+FLOORS = {
+    "only flushed records count": ({}, 20),
+    "only committed records count": ({"committed_lsn": 15}, 15),
+    "replica without a report": ({"reports": _reports(90, 70)}, 0),
+    "under-replicated": ({"replicas": Replicas((1, 2))}, 0),
+    "under-replicated until a replica has joined": ({"replicas": Replicas((1, 2), (1, 2, 3))}, 0),
+    "joining replica": ({"nodes": _nodes("aaaa"), "replicas": Replicas((1, 2, 3), (1, 2, 4))}, 0),
+    "spare node": ({"nodes": _nodes("aaaa")}, 20),
+    "single node": ({"nodes": _nodes("a"), "replicas": Replicas((1,))}, 90),
+    "drained node": ({"nodes": {**_nodes("aa"), 3: DRAINING}, "replicas": Replicas((1, 2))}, 70),
+    "brief outage": ({"dead_ms": {3: DEAD_REPLICA_LAG_MS_MAX}}, 20),
+    "long outage": ({"dead_ms": {3: TOO_LONG_MS}}, 70),
+    "long outage of two replicas": ({"dead_ms": {2: TOO_LONG_MS, 3: TOO_LONG_MS}}, 70),
+    "log at its limit": ({"dead_ms": {3: 1}, "log_bytes": DEAD_REPLICA_LAG_BYTES_MAX}, 20),
+    "log over its limit": ({"dead_ms": {3: 1}, "log_bytes": DEAD_REPLICA_LAG_BYTES_MAX + 1}, 70),
+    "full disk with a dead replica": ({"dead_ms": {3: 1}, "is_disk_full": True}, 70),
+    "full disk with a slow replica": ({"is_disk_full": True}, 20),
+    "zone down": (ZONE_DOWN, 70),
+    "zone down with a zone quorum": (
+        {**ZONE_DOWN, "cluster": replace(CLUSTER, zone_quorum=ZoneQuorum.ON)},
+        20,
+    ),
+    "no replica in the second zone": ({"nodes": _nodes("aaab")}, 0),
+    "snapshot instead of a second zone": ({"nodes": _nodes("aaab"), "archived_lsn": 10}, 10),
+}
+
+
+@pytest.mark.parametrize(("changes", "floor"), FLOORS.values(), ids=FLOORS)
+def test_floor_follows_from_the_state_of_the_cluster(changes, floor) -> None:
+    facts = replace(FACTS, **changes)
+    policy = adapt_policy(TrimPolicy(mode=REPLICAS), facts)
+    assert trim_floor(policy, gather_durability(policy, facts)) == floor
+
+
+@pytest.mark.parametrize(
+    ("configured_ms", "is_urgent", "delay_ms"),
+    [
+        (TRIM_DELAY_MS, False, TRIM_DELAY_MS),
+        (TRIM_DELAY_MS, True, TRIM_NEW_REPLICA_MS),
+        (1, True, 1),
+    ],
+)
+def test_erasure_shortens_the_delay(configured_ms, is_urgent, delay_ms) -> None:
+    configured = TrimPolicy(mode=BALANCED, delay_ms=configured_ms)
+    assert adapt_policy(configured, replace(FACTS, is_urgent=is_urgent)).delay_ms == delay_ms
