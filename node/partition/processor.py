@@ -389,6 +389,9 @@ class Processor:
         lost, self._committed = self._committed, deque()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
+        # A repair reuses this processor, which must not wait for a flush that will never happen.
+        self._flush_timer = None
+        self._is_flush_near = self._is_comparison_due = False
         log.error("partition.halted", cause=violation, partition=self.partition)
         error = self._halted_error(violation)
         for *_, context in lost:
