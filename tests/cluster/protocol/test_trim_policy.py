@@ -104,6 +104,7 @@ LONG = tuple(replace(item, lag_bytes=DEAD_REPLICA_LAG_BYTES_MAX + 1) for item in
     ("archived", "replicas", "floor"),
     [
         (None, ALIVE, 0),
+        (None, [replace(each, lag_bytes=DEAD_REPLICA_LAG_BYTES_MAX) for each in ALIVE], 0),
         (None, LONG, 70),
         (10, LONG, 70),
         (80, LONG, 70),
@@ -178,6 +179,12 @@ def test_trim_clock_must_not_go_back() -> None:
     core.step(5, _at(1))
     with pytest.raises(InvariantViolation):
         core.step(4, _at(1))
+
+
+def test_floor_beyond_the_committed_records_is_never_trimmed(monkeypatch) -> None:
+    monkeypatch.setattr("perdure.cluster.protocol.trim_policy.trim_floor", lambda *_: 1_001)
+    with pytest.raises(InvariantViolation, match="I-24"):
+        TrimCore(TrimPolicy(mode=SNAPSHOT, delay_ms=0), trimmed_lsn=0).step(0, _at(1_001))
 
 
 REPLICA = st.builds(
@@ -334,6 +341,13 @@ def test_zone_that_is_down_does_not_fill_the_disks_of_the_last_one(
     assert trim_floor(policy, found) == floor
 
 
+@pytest.mark.parametrize(("copies_min", "domains"), [(None, 1), (1, 1), (2, 2), (3, 2)])
+def test_replicated_log_requires_two_domains(copies_min: int | None, domains: int) -> None:
+    policy = TrimPolicy(mode=REPLICAS, copies_min=copies_min)
+    nodes = [replace(ALIVE[0], domain=zone) for zone in "abc"]
+    assert required_domains(policy, nodes, has_zone_quorum=False) == domains
+
+
 def _nodes(zones):
     return {n: NodeMeta(f"n{n}", 1, 1, f"0{n}", zone=zone) for n, zone in enumerate(zones, 1)}
 
@@ -385,6 +399,7 @@ FLOORS = {
         20,
     ),
     "no replica in the second zone": ({"nodes": _nodes("aaab")}, 0),
+    "a node without a zone is no second zone": ({"nodes": _nodes(["a", "a", "", "b"])}, 0),
     "snapshot instead of a second zone": ({"nodes": _nodes("aaab"), "archived_lsn": 10}, 10),
 }
 
