@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Coroutine
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -96,6 +97,23 @@ def test_nodes_join_a_provisioned_cluster_and_restart() -> None:
         assert (again.node, again.value.generation, again.verdict) == (1, 2, StartDecision.START)
         assert again.value.storage_uuid == first.value.storage_uuid
         assert again.peer().generation == 2
+
+    _run(main())
+
+
+def test_generation_is_not_published_until_it_is_on_disk() -> None:
+    async def main() -> None:
+        store = _store()
+        await provision(store, CLUSTER)
+        machine = Machine(store, "a", store.dice)
+        await machine.start()
+        with (
+            patch.object(machine.disk, "replace", side_effect=SystemError("crash")),
+            pytest.raises(SystemError),
+        ):
+            await machine.start()
+        again = await machine.start()
+        assert (again.value.generation, again.verdict) == (2, StartDecision.START)
 
     _run(main())
 

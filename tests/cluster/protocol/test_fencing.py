@@ -52,3 +52,25 @@ def test_silent_members_and_recently_given_up_nodes_are_asked() -> None:
     ]
     nodes = {NodeId(number): value for number, value in enumerate(values, 1)}
     assert addresses_to_ask(nodes, {NodeId(1), NodeId(2)}, now_ms) == ["given-up", "silent"]
+
+
+def test_node_that_reaches_itself_is_not_fenced() -> None:
+    assert judge(_removals(1, {1: 5}), _removals(1, {1: 5})) is Verdict.NOTHING
+
+
+@pytest.mark.parametrize(
+    ("address", "removed_at_ms", "now_ms", "asked"),
+    [
+        ("a", 1, 30 * _DAY_MS, ["a"]),
+        ("a", 1, 30 * _DAY_MS + 1, []),
+        ("a", 0, 1, []),  # a planned removal
+        ("", 1, 1, []),
+    ],
+)
+def test_node_removed_by_force_is_asked_for_thirty_days(
+    address, removed_at_ms, now_ms, asked
+) -> None:
+    node = NodeMeta(
+        "n2", 1, 1, "", Addresses(address), is_removed=True, removed_at_ms=removed_at_ms
+    )
+    assert addresses_to_ask({NodeId(2): node}, {NodeId(1)}, now_ms) == asked

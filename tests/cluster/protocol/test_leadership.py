@@ -27,6 +27,7 @@ from perdure.cluster.protocol.leadership import (
     CLAIM_BACKOFF_MS_INITIAL,
     CLAIM_BACKOFF_MS_MAX,
     CLAIM_RANK_WAIT_MS,
+    CLAIM_RECHECK_MS,
     Abandon,
     Announce,
     Bootstrap,
@@ -413,6 +414,224 @@ def test_falling_epoch_is_rejected() -> None:
     harness.read_register(harness.open_segment_for(make_writer(2)))
     with pytest.raises(InvariantViolation, match="I-19"):
         harness.read_register(before)
+
+
+def _follow_node_two() -> LeadershipHarness:
+    harness = LeadershipHarness().start_following()
+    harness.read_register(harness.open_segment_for(make_writer(2)))
+    return harness
+
+
+def _recovering() -> LeadershipHarness:
+    harness = LeadershipHarness().start_following()
+    harness.core.on_nominated(harness.now, 0)
+    harness.read_register(harness.claim_for(make_writer(1)))
+    harness.core.on_claimed(1)
+    return harness
+
+
+def test_claim_is_given_up_if_the_leader_returns_before_the_seal() -> None:
+    harness = _follow_node_two()
+    harness.now += CLAIM_TIMEOUT_MS
+    assert harness.core.on_nominated(harness.now, 1) == [TakeOver(1, "leader silent")]
+    harness.read_register(harness.claim_for(make_writer(1)))
+    assert harness.core.check_claim(harness.now) is None
+    harness.receive_gossip(2, ReplicaReport(P, Role.LEADER, 1, 5, 5))
+    assert "has a leader" in harness.core.check_claim(harness.now)
+
+
+def test_first_claim_and_handover_need_no_second_check() -> None:
+    first, offered = _recovering(), _follow_node_two()
+    offered.core.on_offer(1)
+    assert first.core.check_claim(first.now) is None
+    assert offered.core.check_claim(offered.now) is None
+
+
+def test_node_in_a_minority_gives_each_leader_time_to_reappear() -> None:
+    harness = _follow_node_two()
+    _isolate(harness)
+    for _ in range(2):
+        assert "cut off" in harness.core.check_claim(harness.now)
+        harness.now += CLAIM_RECHECK_MS
+        assert "cut off" in harness.core.check_claim(harness.now - 1)
+        assert harness.core.check_claim(harness.now) is None
+        harness.read_register(harness.open_segment_for(make_writer(3)))
+
+
+def test_node_in_a_majority_replaces_a_dead_leader_immediately() -> None:
+    harness = _follow_node_two()
+    for _ in range(20):
+        harness.detector.tick(0)
+        harness.receive_gossip(3)
+    assert harness.core.check_claim(harness.now) is None
+
+
+def test_late_events_do_not_affect_a_leader() -> None:
+    core = LeadershipHarness().start_leading().core
+    assert core.on_bootstrapped() == core.on_repaired() == core.on_gap() == []
+    assert core.on_claimed(2) == core.on_opened(1) == core.on_takeover_failed(0, 0.5) == []
+    assert (core.state, core.epoch) == (ReplicaState.LEADER, 1)
+
+
+def test_late_events_do_not_restore_a_former_leader() -> None:
+    core = LeadershipHarness().start_leading().core
+    core.on_log_stopped("sealed")
+    assert core.on_announced(1) == core.on_hand_over(0, TWO, 1) == []
+    assert core.report(9, 8) == ReplicaReport(P, Role.FOLLOWER, 1, 9, 8)
+
+
+def test_node_announces_only_the_epoch_that_it_claimed() -> None:
+    core = _recovering().core
+    assert core.on_opened(0) == core.on_opened(2) == core.on_announced(1) == []
+    assert core.on_opened(1) == [Announce(1)]
+
+
+def test_epoch_cannot_be_claimed_twice() -> None:
+    core = LeadershipHarness().start_leading().core
+    core.on_log_stopped("sealed")
+    core.on_offer(1)
+    with pytest.raises(InvariantViolation, match="epochs grow"):
+        core.on_claimed(1)
+
+
+def test_outdated_register_does_not_interrupt_a_takeover() -> None:
+    harness = LeadershipHarness().start_following()
+    harness.core.on_offer(1)
+    harness.core.on_claimed(2)
+    assert harness.read_register(harness.claim_for(make_writer(2))) == []
+    assert harness.core.on_opened(2) == [Announce(2)]
+    assert harness.read_register(harness.meta) == []
+
+
+def test_removed_replica_retains_its_tables_until_its_takeover_ends() -> None:
+    harness = _recovering()
+    removed = msgspec.structs.replace(harness.meta, replicas=Replicas((TWO, THREE)))
+    assert harness.read_register(removed) == []
+    assert harness.core.on_takeover_failed(harness.now, 0.5) == [Retire()]
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_repaired_replica_bootstraps_again(is_broken: bool) -> None:
+    core = LeadershipHarness().start_following().core
+    if is_broken:
+        core.on_broken("damaged")
+    assert (core.on_repaired(), core.broken_reason) == ([Bootstrap()], None)
+
+
+@pytest.mark.parametrize(
+    ("role", "epoch"), [(Role.FOLLOWER, 0), (Role.CANDIDATE, 1), (Role.LEADER, 1)]
+)
+def test_claim_is_respected_until_its_node_reports_giving_up(role: Role, epoch: int) -> None:
+    harness = LeadershipHarness().start_following()
+    harness.read_register(harness.claim_for(make_writer(3)))
+    harness.receive_gossip(3, ReplicaReport(P, role, epoch, 5, 5))
+    assert harness.core.on_nominated(harness.now, 1) == []
+
+
+@pytest.mark.parametrize("has_segment", [False, True])
+def test_unrelated_register_changes_do_not_postpone_a_claim(has_segment: bool) -> None:
+    harness = LeadershipHarness().start_following()
+    harness.claim_for(make_writer(2))
+    harness.read_register(harness.extend() if has_segment else harness.meta)
+    assert harness.wait(CLAIM_TIMEOUT_MS) == []
+    harness.read_register(segment_chain.freeze(harness.meta, True))
+    harness.wait(NOMINATION_GRACE_MS)
+    assert harness.core.state is ReplicaState.CLAIMING
+
+
+def test_new_epoch_restarts_the_wait_and_needs_its_own_nomination() -> None:
+    harness = LeadershipHarness().start_following()
+    harness.wait(0)
+    harness.end_node(2)
+    harness.read_register(harness.open_segment_for(make_writer(2)))
+    assert harness.wait(NOMINATION_GRACE_MS) == []
+    assert harness.core.on_nominated(harness.now, 2) == []
+    assert harness.core.on_nominated(harness.now, 0) == []  # outdated, so it replaces nothing
+    harness.read_register(harness.claim_for(make_writer(2)))
+    assert harness.wait(0) == [TakeOver(2, "leader gone")]
+
+
+def test_new_replica_does_not_claim_while_any_current_one_is_alive() -> None:
+    harness = LeadershipHarness()
+    harness.meta = msgspec.structs.replace(harness.meta, replicas=Replicas((TWO, THREE), (ONE,)))
+    harness.start_following().end_node(2)
+    assert harness.core.on_nominated(harness.now, 0) == []
+
+
+def test_follower_does_nothing_when_another_node_takes_over() -> None:
+    harness = _follow_node_two()
+    assert harness.read_register(harness.open_segment_for(make_writer(3))) == []
+
+
+def test_own_later_claim_does_not_interrupt_a_takeover() -> None:
+    harness = _recovering()
+    assert harness.read_register(harness.claim_for(make_writer(1))) == []
+
+
+def test_offer_overrides_a_pending_claim() -> None:
+    harness = _follow_node_two()
+    harness.read_register(harness.claim_for(make_writer(3)))
+    assert harness.core.on_offer(1) == [TakeOver(2, "hand-over")]
+
+
+def test_node_in_a_minority_does_not_wait_for_its_own_earlier_term() -> None:
+    harness = LeadershipHarness().start_leading()
+    harness.core.on_log_stopped("sealed")
+    _isolate(harness)
+    assert harness.core.check_claim(harness.now) is None
+
+
+def test_node_does_not_claim_while_it_waits_for_the_leader_to_reappear() -> None:
+    harness = _follow_node_two()
+    _isolate(harness)
+    harness.core.check_claim(harness.now)
+    harness.receive_gossip(3)
+    harness.now += CLAIM_RECHECK_MS - 1
+    assert harness.core.on_nominated(harness.now, 1) == []
+    assert harness.wait(1) == [TakeOver(1, "leader gone")]
+
+
+def test_node_does_not_claim_before_comparing_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = LeadershipHarness().start_following()
+    monkeypatch.setattr(type(harness.detector), "has_compared_clocks", False)
+    assert harness.core.on_nominated(harness.now, 0) == []
+
+
+def test_former_leader_claims_if_successor_resigns() -> None:
+    harness = LeadershipHarness().start_leading()
+    harness.core.on_hand_over(harness.now, TWO, 1)
+    harness.core.on_drained(harness.now)
+    harness.read_register(harness.open_segment_for(make_writer(2)))
+    harness.receive_gossip(2, ReplicaReport(P, Role.FOLLOWER, 2, 5, 5))
+    assert harness.core.on_nominated(harness.now, 2) == [TakeOver(2, "leader resigned")]
+
+
+def test_silence_is_measured_from_the_last_report_of_the_leader() -> None:
+    harness = _follow_node_two()
+    harness.receive_gossip(2, ReplicaReport(P, Role.LEADER, 1, 5, 5))
+    harness.wait(1_000)
+    harness.receive_gossip(2, ReplicaReport(P + 1, Role.LEADER, 1, 5, 5))
+    harness.now += CLAIM_TIMEOUT_MS - 1
+    assert harness.core.on_nominated(harness.now, 1) == []
+    assert harness.wait(1) == [TakeOver(1, "leader silent")]
+
+
+def test_leader_resumes_when_its_isolation_ends() -> None:
+    harness = LeadershipHarness().start_leading()
+    _isolate(harness)
+    harness.wait(0)
+    assert harness.wait(CUT_OFF_PAUSE_MS) == [Pause(True)]
+    harness.receive_gossip(2)
+    assert harness.wait(CUT_OFF_RESIGN_MS) == [Pause(False)]
+
+
+def test_stalled_candidate_steps_down_without_pausing() -> None:
+    harness = _recovering()
+    harness.core.on_opened(1)
+    harness.core.on_progress(CUT_OFF_PAUSE_MS)
+    assert harness.wait(0) == []
+    harness.core.on_progress(CUT_OFF_RESIGN_MS)
+    assert harness.wait(0) == [StepDown(1, "cut off")]
 
 
 @settings(max_examples=300)

@@ -179,6 +179,13 @@ def test_lost_disk_never_counts_again() -> None:
     assert membership.serve_storage(wiped.value).may_store
 
 
+@pytest.mark.parametrize("generation", [6, 9])
+def test_disk_that_restored_metadata_does_not_expect_fences_both_disks(generation: int) -> None:
+    nodes = {ONE: _node(may_be_outdated=True)}
+    plan = plan_start(nodes, DiskMarker(ONE, generation, NEW_UUID), _profile())
+    assert (plan.decision, plan.value.lost_uuids) == (StartDecision.DATA_LOSS, (UUID, NEW_UUID))
+
+
 class _Machine:
     """A disk with its marker. The process on it may end between any two steps."""
 
