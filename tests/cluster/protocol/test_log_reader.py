@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from perdure.cluster.protocol.log_messages import Records, TailState
 from perdure.cluster.protocol.log_reader import (
     Fetch,
+    HistoryCutOff,
     Missing,
     ReadChain,
     ReaderCore,
@@ -18,7 +19,7 @@ from perdure.cluster.protocol.log_reader import (
     WaitTail,
 )
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
-from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta, UnsafeClose
 from perdure.core.invariant import InvariantViolation
 from perdure.storage.wal_format import Record, encode_record
 
@@ -228,3 +229,129 @@ def test_reader_avoids_the_zone_of_the_former_writer() -> None:
     closed = msgspec.structs.replace(_segment(0, 1, 4), zones=("a", "a", "b"))
     core = _core(_meta(closed, _segment(1, 4, None)), home=None)
     assert core.step() == Fetch(closed, MEMBERS[2], 0, 3)
+
+
+def _respond(core: ReaderCore, chunk: Records | None) -> list[int]:
+    """Responds to the reader's next fetch, and returns the LSNs that it delivers."""
+    fetch = core.step()
+    assert isinstance(fetch, Fetch)
+    return [record.lsn for record in core.on_records(fetch, chunk)]
+
+
+def test_records_are_neither_repeated_nor_skipped() -> None:
+    core = _core(_meta(_segment(0, 11, 20)), next_lsn=12)
+    assert _respond(core, _chunk(0, [11, 12, 13])) == [12, 13]
+    assert _respond(core, _chunk(4, [15])) == []
+    assert core.next_lsn == 14
+
+
+def test_record_is_not_lost_while_an_unreachable_replica_may_have_it() -> None:
+    core = _core(_meta(_segment(0, 1, 4)))
+    for chunk in (None, Records(1, ()), Records(1, ())):
+        _respond(core, chunk)
+    assert core.step() == WaitReplica(1, MEMBERS[:1])
+    core.retry()
+    assert _respond(core, _chunk(0, [1])) == [1]
+
+
+def test_hole_does_not_extend_a_fetch_beyond_the_committed_tail() -> None:
+    closed = _segment(0, 1, 4)
+    core = _core(_meta(closed))
+    _respond(core, Records(9, ()))
+    assert core.step() == Fetch(closed, MEMBERS[2], 0, 3)
+
+
+def test_local_replica_is_retried_after_progress() -> None:
+    closed = _segment(0, 1, 4)
+    core = _core(_meta(closed))
+    _respond(core, None)
+    _respond(core, _chunk(2, [3]))
+    assert core.step() == Fetch(closed, MEMBERS[2], 0, 3)
+    _respond(core, _chunk(0, [1]))
+    assert core.step() == Fetch(closed, MEMBERS[0], 1, 3)
+
+
+def test_alternative_must_be_reachable_and_have_no_known_hole() -> None:
+    closed = _segment(0, 1, 4)
+    core, last = _core(_meta(closed)), Fetch(closed, MEMBERS[1], 0, 3)
+    _respond(core, Records(1, ()))
+    assert core.has_alternative(last)
+    _respond(core, None)
+    assert not core.has_alternative(last)
+    _respond(core, _chunk(0, [1]))
+    assert core.has_alternative(last)
+
+
+def test_moved_segment_is_read_from_its_new_replicas() -> None:
+    closed = _segment(0, 1, 4)
+    core = _core(_meta(closed))
+    _respond(core, _chunk(0, [1]))
+    moved = msgspec.structs.replace(closed, nodeset=MEMBERS[2:])
+    core.on_chain(_meta(moved), 6)
+    assert core.step() == Fetch(moved, MEMBERS[2], 1, 3)
+
+
+def test_lagging_replica_undoes_neither_commits_nor_a_seal() -> None:
+    opened = _segment(0, 1, None)
+    core = _core(_meta(opened))
+    assert core.on_tail((0, 0), TailState(2, False, None))
+    assert core.on_tail((0, 0), TailState(3, False, None))
+    assert not core.on_tail((0, 0), TailState(3, False, None))
+    assert core.step() == Fetch(opened, MEMBERS[0], 0, 3)
+    assert core.on_tail((0, 0), TailState(1, True, None))
+    core.on_chain(_meta(opened), 5)
+    assert core.step() == Fetch(opened, MEMBERS[0], 0, 3)
+    assert core.on_tail((0, 0), TailState(4, False, None))
+    core.on_tail_unchanged(opened)
+    assert core.step() == ReadChain()
+
+
+def test_stale_chain_is_reread_despite_new_commits() -> None:
+    core = _core(_meta(_segment(0, 1, None)))
+    core.invalidate_chain()
+    for kgt in (1, 2):
+        core.on_tail((0, 0), TailState(kgt, False, None))
+        assert core.step() == ReadChain()
+
+
+def test_position_outside_the_chain_is_never_fetched() -> None:
+    assert _core(_meta()).step() == ReadChain()
+    assert _core(_meta(trim=20)).step() == TrimGap(20)
+    assert _core(_meta(_segment(2, 20, None))).step() == TrimGap(20)
+
+
+def test_trim_reported_by_a_replica_applies_until_the_chain_is_reread() -> None:
+    meta = _meta(_segment(0, 1, 9))
+    core = _core(meta, next_lsn=3)
+    _respond(core, Records(2, (), True))  # The next record is the first untrimmed one.
+    _respond(core, Records(3, (), True))
+    assert core.step() == TrimGap(4)
+    core.on_chain(meta, 5)
+    assert _respond(core, _chunk(2, [3])) == [3]
+
+
+def _closed_unsafely(trim: int = 1) -> PartitionMeta:
+    """Returns a chain that has discarded the records of epoch 1 from LSN 3 onwards."""
+    meta = _meta(_segment(0, 1, 3), _segment(1, 3, None), trim=trim)
+    return msgspec.structs.replace(meta, unsafe=(UnsafeClose(0, 1, 3, 0, (), "root", 0),))
+
+
+@pytest.mark.parametrize(
+    ("last_lsn", "epoch", "is_cut_off"),
+    [(2, 1, False), (3, 1, True), (3, 2, False), (3, None, False)],
+)
+def test_reader_cannot_start_after_a_discarded_record(
+    last_lsn: int, epoch: int | None, is_cut_off: bool
+) -> None:
+    core = ReaderCore(0, last_lsn + 1, None, epoch)
+    core.on_chain(_closed_unsafely(), 5)
+    assert core.step() == (HistoryCutOff(3, 1) if is_cut_off else WaitTail(_segment(1, 3, None)))
+
+
+@pytest.mark.parametrize("trim", [1, 9])
+def test_reader_stops_if_a_delivered_record_is_discarded(trim: int) -> None:
+    core = _core(_meta(_segment(0, 1, None)))
+    core.on_tail((0, 0), TailState(3, False, None))
+    _respond(core, _chunk(0, [1, 2, 3]))
+    core.on_chain(_closed_unsafely(trim), 6)
+    assert core.step() == HistoryCutOff(3, 1)

@@ -203,3 +203,15 @@ def test_three_copies_on_four_hosts_survive_the_loss_of_one() -> None:
     rule = choose_nodeset(NodesetRequest(partition=0, leader=NodeId(1), replication=3), logs)
     assert rule is not None
     assert (len(rule.nodeset), rule.replication) == (4, 3)
+
+
+@pytest.mark.parametrize("hosts", ["aabb", "aaabbb", "abbb", "aabbcc", "abcdab"])
+@pytest.mark.parametrize("replication", [2, 3])
+def test_write_quorum_is_a_majority_however_few_hosts_there_are(
+    hosts: str, replication: int
+) -> None:
+    logs = [replace(each, host=host) for each, host in zip(_logs(len(hosts)), hosts, strict=True)]
+    request = NodesetRequest(partition=0, leader=NodeId(1), replication=replication)
+    rule = choose_nodeset(request, logs)
+    assert rule is not None and rule.replication >= replication
+    check_nodeset_size(len(rule.nodeset), rule.replication)

@@ -7,13 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams, Writer
 from perdure.cluster.protocol.quorum_math import (
     Confirmations,
     QuorumRule,
     check_nodeset_size,
     committed_tail,
     recovered_tail,
+    rule_of,
 )
 from perdure.core.invariant import InvariantViolation
 
@@ -145,3 +146,49 @@ def test_confirmations_for_all_responses(nodes: int, replication: int) -> None:
                 confirmations.add(member.node, response)
         assert confirmations.is_confirmed == (sum(a is True for a in responses) >= replication)
         assert confirmations.is_refuted == (sum(a is not False for a in responses) < replication)
+
+
+@pytest.mark.parametrize(
+    ("tails", "tail"), [([], 0), ([5], 0), ([5, 3], 3), ([1, 5, 3], 3), ([5, 1, 5], 5)]
+)
+def test_committed_tail_is_the_highest_that_a_quorum_has_reached(
+    tails: list[int], tail: int
+) -> None:
+    rule = QuorumRule(_members(3), 2)
+    assert committed_tail(tails, 2) == tail
+    assert rule.committed_tail(dict(zip(rule.nodes, tails, strict=False))) == tail
+
+
+@pytest.mark.parametrize(
+    ("held", "tail"), [([], 3), ([0, 1], 3), ([4], 3), ([4, 3], 5), ([0, 3, 5], 4)]
+)
+def test_recovered_tail_is_the_first_hole_from_the_kgt_onwards(held: list[int], tail: int) -> None:
+    assert recovered_tail(3, held) == tail
+
+
+@pytest.mark.parametrize(
+    ("zones", "is_enough"),
+    [((), True), (("a", "b", "c"), True), (("a", "a", "b"), False), (("a", "", "b"), False)],
+)
+def test_counting_is_enough_only_if_any_two_copies_span_zones(
+    zones: tuple[str, ...], is_enough: bool
+) -> None:
+    params = SegmentParams(
+        partition=0,
+        index=0,
+        base_lsn=1,
+        epoch=1,
+        writer=Writer(NodeId(1), 1, 1),
+        nodeset=_members(3),
+        replication=2,
+        zones=zones,
+    )
+    rule = rule_of(params)
+    assert rule.is_count_enough() == rule.is_write_quorum(rule.nodes[:2]) == is_enough
+
+
+def test_quorum_is_completed_with_the_earliest_useful_candidates() -> None:
+    rule = QuorumRule(_members(5), 3, tuple("aaabb"))
+    assert rule.complete_quorum(rule.nodes[:1], rule.nodes[1:]) == [2, 4]
+    assert rule.complete_quorum(rule.nodes[:4], rule.nodes[4:]) == []
+    assert rule.complete_quorum(rule.nodes[:1], rule.nodes[1:3]) is None

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from perdure.cluster.protocol.log_types import Member, NodeId, SealOk, SegmentParams, Writer
 from perdure.cluster.protocol.segment_recovery import (
@@ -16,6 +17,7 @@ from perdure.cluster.protocol.segment_recovery import (
     Repair,
     Seal,
     Step,
+    Survivors,
     Wait,
 )
 from perdure.core.invariant import InvariantViolation
@@ -200,3 +202,99 @@ def test_recovered_tail_covers_all_commits(
     assert step.tail >= committed
     for offset in range(known, step.tail):
         assert sum(offset in held for held in copies.values()) >= replication
+
+
+@pytest.mark.parametrize("is_lagging_first", [False, True])
+def test_recovery_starts_at_the_highest_kgt_not_the_lowest(is_lagging_first: bool) -> None:
+    """Neither response lists offsets 2 to 4, but they are committed."""
+    lagging, ahead = _sealed(MEMBERS[0], 1, {1: 1}), _sealed(MEMBERS[1], 5, {5: 5})
+    core = _recovery(3, 2, *((lagging, ahead) if is_lagging_first else (ahead, lagging)))
+    assert core.step() == Copy((Repair(5, 1, MEMBERS[1], MEMBERS[0]),))
+    assert _copy_all(core) == Recovered(6)
+
+
+def test_records_from_an_earlier_repair_count_beyond_the_sealed_tail() -> None:
+    reply = replace(_sealed(MEMBERS[0], 0, {0: 1, 1: 2}), tail_at_seal=0)
+    assert _recovery(1, 1, reply).step() == Recovered(2)
+
+
+def test_repair_counts_only_once_it_is_confirmed() -> None:
+    core = _recovery(3, 2, _sealed(MEMBERS[0], 0, {0: 1, 1: 2}), _sealed(MEMBERS[2], 0, {}))
+    assert core.step() == core.step() == Copy((Repair(0, 2, MEMBERS[0], MEMBERS[2]),))
+    core.on_unavailable(MEMBERS[2])
+    core.on_repaired(Repair(0, 1, MEMBERS[0], MEMBERS[2]))
+    assert core.step() == Copy((Repair(1, 1, MEMBERS[0], MEMBERS[2]),))
+
+
+def test_each_record_is_copied_from_a_replica_that_has_it() -> None:
+    one, two = MEMBERS[:2]
+    core = _recovery(3, 2, _sealed(one, 0, {0: 0, 2: 2}))
+    core.on_unavailable(two)
+    core.on_sealed(_sealed(two, 0, {1: 1}))
+    assert core.step() == Copy(
+        (Repair(0, 1, one, two), Repair(2, 1, one, two), Repair(1, 1, two, one))
+    )
+
+
+def test_long_repair_is_split_without_gaps() -> None:
+    one, two = MEMBERS[:2]
+    core = _recovery(2, 2, _sealed(one, 0, dict.fromkeys(range(1025), 0)))
+    assert core.step() == Copy((Repair(0, 1024, one, two), Repair(1024, 1, one, two)))
+
+
+def test_records_on_a_write_quorum_need_no_available_source() -> None:
+    core = _recovery(3, 2, *(_sealed(member, 0, {0: 1}) for member in MEMBERS[:2]))
+    for member in MEMBERS:
+        core.on_unavailable(member)
+    assert core.step() == Recovered(1)
+
+
+def test_sealing_one_of_two_zones_is_enough() -> None:
+    core = RecoveryCore(replace(_params(3, 2), zones=tuple("aab")), RecoveryOverrides())
+    core.on_sealed(_sealed(MEMBERS[2], 4, {}))
+    assert core.step() == Recovered(4)
+
+
+def test_records_in_one_zone_are_copied_to_another() -> None:
+    core = RecoveryCore(replace(_params(3, 2), zones=tuple("aab")), RecoveryOverrides())
+    for member in MEMBERS[:2]:
+        core.on_sealed(_sealed(member, 0, {0: 1}))
+    assert core.step() == Copy((Repair(0, 1, MEMBERS[0], MEMBERS[2]),))
+    core.on_unavailable(MEMBERS[2])
+    assert core.step() == Wait("repair_copies", MEMBERS[2:3])
+
+
+# --- Unsafe closes --------------------------------------------------------------------------------
+
+
+def _unsafe_recovery(survivors: tuple[Member, ...], tail_min: int = 0) -> RecoveryCore:
+    return RecoveryCore(_params(5, 3), RecoveryOverrides(survivors=Survivors(survivors, tail_min)))
+
+
+def test_all_survivors_must_respond_and_receive_each_others_records() -> None:
+    one, two, lost = MEMBERS[:3]
+    core = _unsafe_recovery((one, two))
+    assert core.step() == Seal((one, two))
+    core.on_sealed(_sealed(lost, 9, {}))
+    core.on_sealed(_sealed(one, 2, {}))
+    core.on_unavailable(two)
+    assert core.step() == Wait("seal_quorum", (two,))
+    core.on_sealed(_sealed(two, 2, {2: 2, 3: 3, 5: 5}))
+    assert core.step() == Copy((Repair(2, 2, two, one),))
+    assert _copy_all(core) == Recovered(4, True)
+
+
+@pytest.mark.parametrize(
+    ("held", "tail_min", "tail", "holes_below"),
+    [([], 0, 2, 0), ([2, 3], 3, 4, 0), ([3], 3, 4, 3), ([2], 5, 5, 5), ([2, 3, 5, 6], 5, 7, 5)],
+)
+def test_unsafe_tail_covers_applied_records_and_reports_holes(
+    held: list[int], tail_min: int, tail: int, holes_below: int
+) -> None:
+    core = _unsafe_recovery(MEMBERS[:1], tail_min)
+    core.on_sealed(_sealed(MEMBERS[0], 2, dict.fromkeys(held, 0)))
+    assert core.step() == Recovered(tail, True, holes_below)
+
+
+def test_segment_without_survivors_ends_after_the_applied_records() -> None:
+    assert _unsafe_recovery((), 1 << 30).step() == Recovered(1 << 30, True, holes_below=1 << 30)

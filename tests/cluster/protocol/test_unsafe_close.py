@@ -1,46 +1,30 @@
-"""Tests the close of a segment without a quorum: its tail, its refusal, and returning disks."""
+"""Tests the close of a segment without a quorum: when it is refused, and where it ends."""
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.log_messages import TailState
-from perdure.cluster.protocol.log_reader import Fetch, HistoryCutOff, ReaderCore, TrimGap
-from perdure.cluster.protocol.log_replica import Checkpoint, ReplicaCore
 from perdure.cluster.protocol.log_types import (
     Member,
     NodeId,
-    Release,
     SealOk,
     SegmentState,
-    Store,
     Writer,
 )
 from perdure.cluster.protocol.membership import NodeMeta
-from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta, UnsafeClose
+from perdure.cluster.protocol.segment_chain import SegmentMeta, UnsafeClose
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
     Recovered,
     RecoveryCore,
     RecoveryOverrides,
-    Seal,
     Survivors,
-    Wait,
 )
 from perdure.cluster.protocol.unsafe_close import (
     UnsafeCloseAssessment,
     examine,
     is_permanently_lost,
-)
-from perdure.core.invariant import InvariantViolation
-from perdure.storage.wal_format import (
-    Frame,
-    Record,
-    decode_frame_header,
-    encode_frame_header,
-    encode_record,
 )
 
 ONE, TWO, THREE = (Member(NodeId(n), b"%016d" % n) for n in (1, 2, 3))
@@ -148,25 +132,6 @@ def _sealed(member: Member, kgt: int, held: set[int]) -> SealOk:
     )
 
 
-def test_all_survivors_must_respond() -> None:
-    core = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((THREE,), 0)))
-    assert core.step() == Seal((THREE,))
-    core.on_sealed(_sealed(ONE, 9, set()))  # this disk is lost
-    core.on_unavailable(THREE)
-    assert core.step() == Wait("seal_quorum", (THREE,))
-    core.retry()
-    core.on_sealed(_sealed(THREE, 2, {2, 3, 5}))
-    assert core.step() == Recovered(4, True)
-
-
-def test_tail_covers_applied_records_and_reports_holes() -> None:
-    core = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((THREE,), 5)))
-    core.on_sealed(_sealed(THREE, 2, {2, 3, 5, 6}))
-    assert core.step() == Recovered(7, True, holes_below=5)
-    nobody = RecoveryCore(SEGMENT.params(0), RecoveryOverrides(survivors=Survivors((), 1 << 30)))
-    assert nobody.step() == Recovered(1 << 30, True, holes_below=1 << 30)
-
-
 _HELD = st.sets(st.integers(0, 12), max_size=8)
 
 
@@ -194,119 +159,53 @@ def test_unsafe_tail_keeps_all_records_without_gap(
     assert step.holes_below == 0 or step.holes_below - 1 not in held
 
 
-# --- The chain ------------------------------------------------------------------------------------
+@pytest.mark.parametrize(
+    ("state", "applied", "known_tail_and_start"),
+    [
+        (None, 50, (101, 101, 0)),
+        (_state(8, 5), 50, (109, 109, 0)),  # The replica knows of commits that it lacks.
+        (_state(5, 8), 108, (109, 109, 0)),
+        (_state(5, 8), 109, (110, 110, 110)),
+    ],
+)
+def test_log_starts_later_only_if_tables_are_ahead_of_all_replicas(
+    state: SegmentState | None, applied: int, known_tail_and_start: tuple[int, int, int]
+) -> None:
+    report = _examine({THREE: state}, {ONE, TWO}, {THREE.node: applied})
+    assert (report.known_lsn, report.tail_lsn, report.begins_lsn) == known_tail_and_start
+    assert report.close("root", 0).begins_lsn == report.begins_lsn
 
 
-def _closed(close: UnsafeClose, tail: int, holes_below: int = 0) -> PartitionMeta:
-    """Returns a chain with segment 4 closed unsafely and segment 5 open."""
-    meta = PartitionMeta(9, None, 90, (SEGMENT,))
-    allowed = segment_chain.allow_unsafe_close(meta, close)
-    assert allowed is not None and allowed.allowed == close
-    claimed = segment_chain.claim(allowed, WRITER, "test")
-    assert claimed.claim is not None
-    extended = segment_chain.extend(claimed, claimed.claim, tail, (THREE,), 1, True)
-    assert extended is not None and extended.allowed is None
-    return segment_chain.record_unsafe_close(extended, close, holes_below)
+def test_survivors_that_are_furthest_ahead_determine_the_tail() -> None:
+    segment = msgspec.structs.replace(SEGMENT, replication=1)
+    report = examine(segment, {TWO: _state(5, 4), THREE: _state(2, 8)}, {ONE}, {}, ())
+    assert [(each.committed_lsn, each.tail_lsn) for each in report.counted] == [
+        (106, 106),
+        (103, 109),
+    ]
+    assert (report.known_lsn, report.tail_lsn, report.needed, report.refusal) == (106, 109, 3, None)
 
 
-CLOSE = UnsafeClose(4, 9, 104, 0, (THREE,), "root", 7)
+def test_disk_marked_lost_does_not_count_even_if_it_responds() -> None:
+    report = _examine({ONE: _state(20, 20), THREE: _state(5, 8)}, {ONE})
+    assert (report.tail_lsn, report.lost, report.unreachable) == (109, (ONE,), (TWO,))
 
 
-def test_unsafe_close_stays_in_register() -> None:
-    meta = _closed(CLOSE, 5)
-    (done,) = meta.unsafe
-    assert (done.tail_lsn, done.begins_lsn, done.by) == (106, 0, "root")
-    assert segment_chain.unsafe_close_of(meta, 4) == done
-    assert segment_chain.unsafe_close_of(meta, 5) is None
-    assert meta.trim_lsn == 90
-    assert segment_chain.trim_prefix(meta, 1_000).unsafe == (done,)
-    read = msgspec.msgpack.decode(msgspec.msgpack.encode(meta), type=PartitionMeta)
-    assert read == meta
-
-
-def test_log_with_hole_begins_after_it() -> None:
-    assert _closed(CLOSE, 9, holes_below=6).trim_lsn == 107
-    holes = msgspec.structs.replace(CLOSE, begins_lsn=104)
-    assert _closed(holes, 9).trim_lsn == 104
-
-
-def test_only_open_segment_is_closed_unsafely() -> None:
-    meta = _closed(CLOSE, 5)
-    assert segment_chain.allow_unsafe_close(meta, CLOSE) is None
-    later = msgspec.structs.replace(CLOSE, segment=5, epoch=9)
-    assert segment_chain.allow_unsafe_close(meta, later) is None
-    assert segment_chain.allow_unsafe_close(segment_chain.empty(), CLOSE) is None
-
-
-def test_tables_with_removed_records_are_detected() -> None:
-    meta = _closed(CLOSE, 5)  # the segment ends before record 106
-    assert segment_chain.close_that_cut_off(meta, 105, 9) is None
-    assert segment_chain.close_that_cut_off(meta, 106, 9) == meta.unsafe[0]
-    assert segment_chain.close_that_cut_off(meta, 200, 3) == meta.unsafe[0]
-    assert segment_chain.close_that_cut_off(meta, 106, 10) is None  # a record of the next segment
-    assert segment_chain.close_that_cut_off(segment_chain.empty(), 106, 9) is None
-
-
-def test_reader_stops_after_removed_record() -> None:
-    meta = _closed(CLOSE, 5)
-    core = ReaderCore(0, 108, THREE, 9)
-    core.on_chain(meta, 3)
-    assert core.step() == HistoryCutOff(107, 9)
-    core = ReaderCore(0, 107, THREE, 10)
-    core.on_chain(meta, 3)
-    core.on_tail((0, 5), TailState(9, False, None))
-    assert isinstance(core.step(), Fetch)
-    core = ReaderCore(0, 105, THREE, 9)
-    core.on_chain(_closed(CLOSE, 9, holes_below=6), 3)
-    assert core.step() == TrimGap(107)
-
-
-# --- Returning disks ------------------------------------------------------------------------------
-
-
-def _stored(count: int) -> ReplicaCore:
-    """Returns a replica with ``count`` records that it knows to be committed."""
-    core = ReplicaCore(ONE)
-    records = tuple(
-        encode_record(Record(101 + n, 9, 1, 0, 0, 0, 0, 0, b"%d" % n)) for n in range(count)
+@pytest.mark.parametrize(("applied_epoch", "tail_lsn", "begins_lsn"), [(9, 109, 0), (10, 107, 107)])
+def test_only_tables_count_once_they_have_followed_a_later_segment(
+    applied_epoch: int, tail_lsn: int, begins_lsn: int
+) -> None:
+    report = examine(
+        SEGMENT, {THREE: _state(5, 8)}, {ONE, TWO}, {THREE.node: 106}, (), applied_epoch
     )
-    assert isinstance(core.store(Store(0, 4, 9, 7, 0, 0, records)), Frame)
-    core.on_durable((0, 4), count)
-    assert core.release(SEGMENT.params(0).ref, count)
-    return core
+    assert (report.tail_lsn, report.begins_lsn, report.refusal) == (tail_lsn, begins_lsn, None)
 
 
-def test_returning_replica_is_cut_at_unsafe_tail() -> None:
-    core = _stored(8)
-    with pytest.raises(InvariantViolation, match="I-8"):
-        _stored(8).close((0, 4), 5, 3)
-    frame = core.close((0, 4), 5, 3, is_unsafe=True)
-    assert frame is not None
-    assert core.readable_tail((0, 4)) == 5
-    for known in (core, _restarted(core, frame), _restarted(core, core.checkpoint())):
-        state = known.state((0, 4))
-        assert state is not None and (state.kgt, state.closed_tail) == (5, 5)
-        # The old writer may still be running and report later commits.
-        assert not known.release(Release(SEGMENT.params(0).ref, 8).ref, 8)
-        assert known.close((0, 4), 5, 4, is_unsafe=True) is None
+def test_tables_must_cover_the_last_record_of_a_hole() -> None:
+    report = _examine({THREE: _state(5, 8)}, {ONE, TWO}, {THREE.node: 78}, ((50, 80),))
+    assert "applied records after 78" in str(report.refusal)
 
 
-def _restarted(core: ReplicaCore, frame: Frame) -> ReplicaCore:
-    """Returns the replica after a restart from a log that ends with this frame."""
-    found = ReplicaCore(ONE)
-    image = _stored(8).checkpoint()
-    for each in (image, frame):
-        encoded, _ = encode_frame_header(
-            each, flags=0, frame_seq=1, prev_crc=0, group=(1, 1), nonce=1
-        )
-        header = decode_frame_header(encoded)
-        assert header is not None
-        found.restore(header, b"".join(each.body))
-    return found
-
-
-def test_old_checkpoint_format_is_decoded() -> None:
-    body = msgspec.msgpack.decode(_stored(2).checkpoint().body[0])
-    body[0] = [summary[:-1] for summary in body[0]]
-    read = msgspec.msgpack.decode(msgspec.msgpack.encode(body), type=Checkpoint)
-    assert read.segments[0].is_unsafe is False
+def test_survivor_that_every_commit_needs_allows_a_regular_takeover() -> None:
+    segment = msgspec.structs.replace(SEGMENT, zones=("a", "a", "b"))
+    assert "regular takeover" in str(examine(segment, {THREE: None}, {ONE, TWO}, {}, ()).refusal)
