@@ -1,14 +1,26 @@
 """Older generations are deleted after a week or for an erasure, but never the only backup."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from tests.node.snapshots.sample_destination import Destination, manifest, pack, save, upload
 from tests.support.snapshot_generations import FIRST, SECOND, THIRD, restored, save_set
 
-from perdure.core.errors import SnapshotDamaged, SnapshotForeign
+from perdure.core.errors import (
+    ObjectStoreRefused,
+    SnapshotDamaged,
+    SnapshotForeign,
+    SnapshotNotFound,
+)
 from perdure.node.snapshots.erasure_records import record_erasure
-from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
+from perdure.node.snapshots.generation_pruning import (
+    delete_abandoned,
+    prune_erased,
+    prune_expired,
+    read_erased_pins,
+)
 from perdure.node.snapshots.generations import (
     OwnGeneration,
     folder_of,
@@ -17,9 +29,18 @@ from perdure.node.snapshots.generations import (
     read_generations,
 )
 from perdure.node.snapshots.increment_format import chain_name, increment_key
+from perdure.node.snapshots.listings import Doubts
+from perdure.node.snapshots.pins import make_pin, save_pin
 from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
-from perdure.node.snapshots.snapshot_files import put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition, SplitSource, pack_key, pack_name
+from perdure.node.snapshots.snapshot_files import claim_prefix, put_set
+from perdure.node.snapshots.snapshot_format import (
+    ChainPosition,
+    SnapshotSet,
+    SplitSource,
+    pack_key,
+    pack_name,
+    pin_key,
+)
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 
@@ -203,3 +224,90 @@ def test_replaced_cluster_deletes_nothing(destination: ObjectStore) -> None:
     with pytest.raises(SnapshotForeign):
         prune_expired(second, 2 * GENERATION_RETENTION_MS)
     assert times(destination) == [20, 10]
+
+
+def replace_first(store: Destination, source: SnapshotSet) -> OwnGeneration:
+    """Returns a second generation that has saved a set at time 20."""
+    claim_prefix(store, FIRST)
+    save_set(second := restored(store, SECOND, source), SECOND, 20)
+    return second
+
+
+def test_first_generation_never_deletes_itself(destination: ObjectStore) -> None:
+    first = OwnGeneration(destination, FIRST)
+    assert prune_erased(first, {0: 15})
+    save_set(first, FIRST, 10)
+    prune_expired(first, GENERATION_RETENTION_MS)
+    assert prune_erased(first, {0: 15})
+    assert times(destination) == [10]
+
+
+@pytest.mark.parametrize(
+    ("kind", "error", "expected"),
+    [
+        ("manual", None, [3, 10]),
+        ("manual", SnapshotDamaged("changed"), [3, 5, 10]),
+        ("manual", ObjectStoreRefused("unknown key"), [3, 5, 10]),
+        ("upgrade", None, []),
+    ],
+)
+def test_manual_pin_retains_every_pack_that_its_manifest_may_use(kind, error, expected) -> None:
+    store = Destination()
+    for lsn in (3, 5, 12):
+        upload(store, lsn)
+    source = save(store, upload(store, 10, reuses=(3,)))
+    save_pin(store, make_pin(store, source, kind, 0))
+    store.errors = {manifest(10): error} if error else {}
+    prune_expired(replace_first(store, source), GENERATION_RETENTION_MS, doubts := Doubts())
+    assert [item.key for item in store.list("p/0/packs/")] == [pack(lsn) for lsn in expected]
+    assert (manifest(10) in store) == (kind == "manual")
+    assert doubts.count == bool(error)
+
+
+def test_erasure_reports_only_the_pins_of_exposed_generations() -> None:
+    store = Destination()
+    source = save(store, upload(store, 10))
+    save_pin(store, pin := make_pin(store, source, "manual", 0))
+    second = replace_first(store, source)
+    assert prune_erased(second, {0: 15})
+    assert read_erased_pins(second, {0: 15}) == [pin]
+    assert read_erased_pins(second, {0: 5}) == []
+
+
+def test_replaced_cluster_ignores_the_pins_of_its_own_and_later_generations() -> None:
+    store = Destination()
+    source = save(store, upload(store, 10))
+    save_pin(store, make_pin(store, source, "manual", 0))
+    replace_first(store, source)
+    assert read_erased_pins(OwnGeneration(store, FIRST), {0: 15}) == []
+
+
+@pytest.mark.parametrize("requests", range(16))
+def test_pin_that_races_with_deletion_is_either_honoured_or_rejected(requests: int) -> None:
+    def try_to_pin() -> None:
+        with suppress(SnapshotNotFound):
+            save_pin(store, pin)
+
+    store = Destination()
+    pin = make_pin(store, save(store, upload(store, 10)), "manual", 0)
+    store.race(try_to_pin, after_requests=requests)
+    assert delete_abandoned(store, "", FIRST.fingerprint)
+    assert (pin_key(pin.name, "manual") in store) == (manifest(10) in store) == (pack(10) in store)
+
+
+def test_erasure_is_incomplete_while_any_folder_has_a_late_write() -> None:
+    store = Destination()
+    second = replace_first(store, save(store, upload(store, 10)))
+    store.put(early := folder_of(THIRD) + pack(1), b"")
+    late = folder_of(THIRD) + pack(2)
+    store.bucket.on_change = lambda key: key == early and store.put(late, b"")
+    assert not prune_erased(second, {0: 15})
+    assert prune_erased(second, {0: 15})
+    assert late not in store
+
+
+def test_replaced_first_generation_has_nothing_to_expire() -> None:
+    store = Destination()
+    replace_first(store, save_set(store, FIRST, 10))
+    prune_expired(OwnGeneration(store, FIRST), GENERATION_RETENTION_MS)
+    assert times(store) == [20, 10]

@@ -3,12 +3,18 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
+from tests.node.snapshots.sample_destination import FINGERPRINT, Destination, save, upload
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulation.harness.node.simulated_node import PARTITIONS
 from tests.support.snapshot_generations import save_set
 
-from perdure.core.errors import ErasedDataPinned, SnapshotNotFound
+from perdure.core.errors import (
+    ErasedDataPinned,
+    ObjectStoreUnavailable,
+    SnapshotForeign,
+    SnapshotNotFound,
+)
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.node.runtime.scrubber import schedule_scrub
@@ -21,10 +27,13 @@ from perdure.node.snapshots.restore import verify_set
 from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
 from perdure.node.snapshots.snapshot_files import list_sets, read_set
 from perdure.node.snapshots.snapshot_format import (
+    PIN_KINDS,
     PINS_PREFIX,
+    Pin,
     Retained,
     SetMember,
     SnapshotSet,
+    pin_key,
     set_key,
 )
 
@@ -319,3 +328,139 @@ def test_set_that_is_pinned_while_its_generation_is_deleted_stays_complete() -> 
         assert stored(harness) == [newest.name]
 
     play(body)
+
+
+@pytest.fixture
+def store() -> Destination:
+    return Destination()
+
+
+@pytest.fixture
+def document(store: Destination) -> SnapshotSet:
+    return save(store, upload(store, 10, reuses=(3,)))
+
+
+def add_pin(store: Destination, document: SnapshotSet, kind: str = "manual") -> Pin:
+    pins.save_pin(store, pin := pins.make_pin(store, document, kind, 100))
+    return pin
+
+
+def test_only_an_automatic_pin_expires(store, document) -> None:
+    manual, automatic = (add_pin(store, document, kind) for kind in ("manual", "upgrade"))
+    assert (manual.expires_ms, manual.was_pinned) == (None, False)
+    assert pins.lapsed_pins([manual, automatic], 99 + pins.UPGRADE_PIN_MS) == []
+    assert pins.lapsed_pins([manual, automatic], 100 + pins.UPGRADE_PIN_MS) == [automatic]
+    assert pins.lapsed_pins([replace(automatic, expires_ms=None)], 0)
+
+
+@pytest.mark.parametrize(
+    ("software", "apply_version", "kind", "has_lapsed"),
+    [
+        ("0.7.0", 7, "upgrade", True),
+        ("0.7.0", 7, "manual", False),
+        ("0.7.1", 7, "upgrade", False),
+        ("0.7.0", 8, "upgrade", False),
+    ],
+)
+def test_automatic_pin_is_replaced_only_by_one_for_the_same_upgrade(
+    software, apply_version, kind, has_lapsed
+) -> None:
+    older = Pin(**asdict(make_set(1, "0.7.0", 7)), kind="upgrade", expires_ms=9, oldest_lsns=())
+    newer = replace(older, **asdict(make_set(2, software, apply_version)), kind=kind)
+    assert pins.lapsed_pins([newer, older], 0) == [older] * has_lapsed
+
+
+def test_pin_holds_erased_data_if_any_of_its_objects_predates_the_erasure(store, document) -> None:
+    pin = add_pin(store, document)
+    assert pin.oldest_lsns == (3,)
+    pin = replace(pin, oldest_lsns=(3, 7))
+    assert not pins.holds_erased_data(pin, {0: 3, 1: 7})
+    assert pins.holds_erased_data(pin, {0: 4})
+    assert pins.holds_erased_data(pin, {1: 8})
+
+
+def test_pinning_again_does_not_extend_a_pin(store, document) -> None:
+    first = pins.pin_for_upgrade(store, document, 100)
+    pins.pin_for_upgrade(store, document, 200)
+    assert pins.read_pins(store, FINGERPRINT) == [first]
+
+
+def test_set_that_survives_only_in_a_pin_can_be_pinned_again(store, document) -> None:
+    automatic = add_pin(store, document, "upgrade")
+    store.delete(set_key(document.name))
+    manual = add_pin(store, document)
+    assert pins.read_pins(store, FINGERPRINT) == [manual, automatic]
+
+
+def test_set_is_looked_up_after_its_pin_is_written(store, document) -> None:
+    store.bucket.on_change = lambda _: store.delete(set_key(document.name))
+    with pytest.raises(SnapshotNotFound):
+        add_pin(store, document)
+    assert pins.read_pins(store, FINGERPRINT) == []
+
+
+def test_unpinned_or_deleted_set_is_not_pinned_for_an_upgrade(store, document) -> None:
+    manual = add_pin(store, document)
+    pins.remove_pin(store, pins.pin_for_upgrade(store, document, 0))
+    assert pins.read_pins(store, FINGERPRINT) == [manual]
+    pins.remove_pin(store, manual)
+    assert pins.pin_for_upgrade(store, document, 0) is None
+    store.delete(set_key(document.name))
+    assert pins.pin_for_upgrade(store, document, 0) is None
+
+
+@pytest.mark.parametrize("is_damaged", [False, True], ids=["missing", "damaged"])
+def test_unpinning_repairs_the_set_first(store, document, is_damaged) -> None:
+    pin = add_pin(store, document)
+    store.delete(set_key(document.name))
+    if is_damaged:
+        store.put(set_key(document.name), b"?")
+    pins.remove_pin(store, pin)
+    assert pins.read_pins(store, FINGERPRINT) == []
+    assert read_set(store, document.name, FINGERPRINT) == document
+
+
+@pytest.mark.parametrize("requests", [0, 1])
+def test_repair_does_not_revive_a_set_that_was_unpinned_and_deleted(
+    store, document, requests
+) -> None:
+    pin = add_pin(store, document, "upgrade")
+    store.race(store.bucket.objects.clear, after_requests=requests)
+    pins.repair_set(store, pin)
+    assert set_key(document.name) not in store
+
+
+@pytest.mark.parametrize("kind", PIN_KINDS)
+def test_repair_does_not_rewrite_an_up_to_date_set(store, document, kind) -> None:
+    pins.repair_set(store, pin := add_pin(store, document, kind))
+    store.bucket.on_change = pytest.fail
+    pins.repair_set(store, pin)
+
+
+@pytest.mark.parametrize(
+    ("kind", "expires_ms"), [("manual", None), ("upgrade", 10 + pins.UPGRADE_PIN_MS)]
+)
+def test_damaged_pin_is_rebuilt_and_affected_by_any_erasure(
+    store, document, kind, expires_ms
+) -> None:
+    store.put(pin_key(document.name, kind), b"?")
+    [pin] = pins.read_pins(store, FINGERPRINT)
+    assert (pin.members, pin.kind, pin.expires_ms) == (document.members, kind, expires_ms)
+    assert pins.holds_erased_data(pin, {0: 1})
+    store.put(set_key(document.name), b"?")
+    assert pins.read_pins(store, FINGERPRINT) == []
+
+
+def test_pin_that_is_removed_after_the_listing_is_ignored(store, document) -> None:
+    pin = add_pin(store, document)
+    store.race(lambda: pins.remove_pin(store, pin), after_requests=1)
+    assert pins.read_pins(store, FINGERPRINT) == []
+
+
+def test_foreign_or_unreachable_pin_is_not_ignored(store, document) -> None:
+    add_pin(store, document)
+    with pytest.raises(SnapshotForeign):
+        pins.read_pins(store, "ee" * 16)
+    store.errors[pin_key(document.name, "manual")] = ObjectStoreUnavailable("timed out")
+    with pytest.raises(ObjectStoreUnavailable):
+        pins.read_pins(store, FINGERPRINT)

@@ -2,6 +2,8 @@
 
 import msgspec
 import pytest
+from msgspec.structs import replace
+from tests.support.snapshot_sets import make_set
 
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
@@ -11,18 +13,28 @@ from perdure.core.limits import (
 )
 from perdure.node.snapshots.policy import (
     GaveUp,
+    Outdated,
     Progress,
     Publication,
     Published,
     Read,
+    Series,
     SnapshotPolicy,
     Superseded,
     Write,
     check_successor,
     find_orphans,
     is_due,
+    newest_sets,
+    series_of,
 )
-from perdure.node.snapshots.snapshot_format import Latest, Retained, chunk_key, manifest_key
+from perdure.node.snapshots.snapshot_format import (
+    Latest,
+    Retained,
+    SnapshotSet,
+    chunk_key,
+    manifest_key,
+)
 from perdure.storage.object_store import ListedObject
 
 FINGERPRINT = "ab" * 16
@@ -184,6 +196,33 @@ def test_latest_never_goes_back(before: Latest | None, after: Latest) -> None:
         check_successor(before, after)
 
 
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [
+        ((latest(7, 20, 10), "tag"), Write(latest(8, 30, 20), "tag")),
+        ((latest(7, 25, 20), "tag"), Outdated()),
+        (None, Outdated()),
+        ((latest(8, 30, 20), "tag"), Published(latest(8, 30, 20), ())),
+    ],
+    ids=["newest", "replaced", "lost", "replaced by this snapshot"],
+)
+def test_snapshot_is_published_only_directly_after_its_base(stored, expected) -> None:
+    assert replace(publication(30), base="id20").on_read(stored) == expected
+
+
+def test_snapshot_that_is_still_listed_is_not_reported_as_evicted() -> None:
+    machine = publication(30)
+    machine.on_read((latest(7, 20, 10), "old"))
+    machine.on_unclear()
+    found = latest(9, 30, 20, 10)
+    assert machine.on_read((found, "new")) == Published(found, ())
+
+
+def test_invalid_successor_is_never_written() -> None:
+    with pytest.raises(InvariantViolation):
+        publication(30).on_read((replace(latest(7, 20), partition=1), "tag"))
+
+
 # --- Deleting -------------------------------------------------------------------------------------
 
 NOW = 10 * SNAPSHOT_ORPHAN_MS
@@ -215,3 +254,45 @@ def test_orphans_are_unpublishable_snapshots() -> None:
 
 def test_no_orphans_without_latest() -> None:
     assert find_orphans(listed(10, "a"), None, NOW) == []
+
+
+def test_snapshot_in_a_set_is_not_an_orphan() -> None:
+    assert find_orphans(listed(10, "a"), latest(3, 30), NOW, frozenset({"a"})) == []
+
+
+def test_any_recent_object_protects_an_upload() -> None:
+    assert find_orphans(reversed(listed(10, "a", OLD + 1)), latest(3, 30), NOW) == []
+
+
+def sets(kinds: str, series_ms: int | None = None) -> list[SnapshotSet]:
+    """Returns a regular set for each ``r``, and an extra set for each ``x``."""
+    return [replace(make_set([]), series_ms=series_ms, is_extra=kind == "x") for kind in kinds]
+
+
+SERIES = {
+    "first set": ([], 2, 100, Series()),
+    "after a scheduled set": (sets("r") + sets("r", 1), 2, 100, Series(100)),
+    "interval has passed": (sets("r", 0), 3, 100, Series(100)),
+    "within the interval": (sets("r", 1), 2, 100, Series(1)),
+    "no interval": (sets("r", 0), 2, None, Series(0)),
+    "room for an extra set": (sets("r", 1), 3, 100, Series(100, is_extra=True)),
+    "joins an extra series": (sets("xr", 1), 3, 100, Series(1, is_extra=True)),
+    "older extra set fills the room": (sets("rx", 1), 3, 100, Series(1)),
+}
+
+
+@pytest.mark.parametrize(
+    ("recent", "retain", "interval_ms", "expected"), SERIES.values(), ids=list(SERIES)
+)
+def test_restarts_evict_sets_no_faster_than_the_schedule(
+    recent, retain, interval_ms, expected
+) -> None:
+    policy = SnapshotPolicy(interval_ms=interval_ms, records=None)
+    assert series_of(policy, recent, retain, now_ms=100) == expected
+
+
+@pytest.mark.parametrize(
+    ("kinds", "expected"), [("", ""), ("rx", "rx"), ("rrr", "rr"), ("rrx", "rr"), ("xrxrr", "xrxr")]
+)
+def test_extra_sets_do_not_count_as_recent_sets(kinds: str, expected: str) -> None:
+    assert newest_sets(sets(kinds), 2) == sets(expected)

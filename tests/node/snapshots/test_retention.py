@@ -123,6 +123,8 @@ PINNED = replace(FOLDER, pins=[pin(2)], packs={manifest(2): frozenset({pack(2)})
 DAMAGED_PIN = replace(FOLDER, damaged=listed(pinned, 1))
 INCREMENTS = [increment(1), increment(2)]
 EVERYTHING = [document(2), manifest(2), pack(2), *INCREMENTS]
+RIVAL = manifest_key(0, 2, "rival")
+STRAY = increment_key(ChainPosition(chain_name(2, 0, 0), 9))
 EVICTED = EvictedSnapshots([member(1), member(2)])
 RECENT = OldIncrements(oldest=saved(2).name, last_saved=saved(3).name, kept=2)
 RESTARTED = replace(RECENT, oldest=saved(3).name)
@@ -162,8 +164,56 @@ CERTAIN = {
     "exposed with a pin": (PINNED, erased(Exposure.EXPOSED), INCREMENTS),
     "exposed with a damaged pin": (DAMAGED_PIN, erased(Exposure.EXPOSED), EVERYTHING),
     "cancelled split": (FOLDER, AbandonedFolder(), EVERYTHING),
+    "sets of different series": (Listing(sets=[saved(2, 2), saved(1, 1)]), OldSets(), []),
+    "pinned set in a series": (replace(SERIES, pins=[pin(2)]), OldSets(), []),
+    "spared orphan": (SNAPSHOTS, OrphanedSnapshots(LATER, frozenset({"id1"})), [manifest(3)]),
+    "evicted after a damaged set": (DAMAGED, EvictedSnapshots([member(3)]), [manifest(3)]),
+    "erasure before any publication": (replace(SNAPSHOTS, latest=None), ErasedSnapshots(), []),
+    "erasure before any set": (replace(SNAPSHOTS, sets=[]), ErasedSnapshots(), []),
+    "erasure between two sets": (
+        replace(SNAPSHOTS, sets=[saved(3), saved(1)]),
+        ErasedSnapshots(),
+        [manifest(2)],
+    ),
+    "erasure of a rival at the set's LSN": (
+        replace(SNAPSHOTS, objects=[ListedObject(RIVAL, 1, 2)]),
+        ErasedSnapshots(),
+        [RIVAL],
+    ),
+    "erasure ignores other partitions' LSNs": (
+        replace(SNAPSHOTS, sets=[replace(saved(4), members=(replace(member(4), partition=1),))]),
+        ErasedSnapshots(),
+        [],
+    ),
+    "manifests aren't packs": (SNAPSHOTS, UnusedPacks(), []),
+    "other partition's unreadable manifest": (
+        replace(PACKS, packs={manifest_key(1, 9, "a"): None}),
+        UnusedPacks(),
+        [pack(1), pack(2)],
+    ),
+    "chain without a set": (replace(LOG, objects=[ListedObject(STRAY, 1, 1)]), RECENT, [STRAY]),
+    "nothing to be in doubt about": (replace(STALE, objects=[]), RECENT, []),
+    "expired with an automatic pin": (
+        replace(FOLDER, pins=[pin(2, "upgrade")]),
+        EXPIRED,
+        EVERYTHING,
+    ),
+    "expired with a damaged set": (
+        replace(FOLDER, damaged=listed(document, 1)),
+        EXPIRED,
+        EVERYTHING,
+    ),
+    "pin outlives its generation": (replace(PINNED, objects=listed(pinned, 2)), EXPIRED, []),
+    "nothing waits to expire": (Listing(), replace(EXPIRED, has_newer_set=False), []),
+    "nothing waits to be erased": (Listing(), erased(Exposure.EXPOSED, False), []),
 }
 DOUBTFUL = {
+    "last of several damaged sets": (
+        replace(SNAPSHOTS, damaged=listed(document, 1, 3, 0)),
+        OrphanedSnapshots(LATER),
+        [],
+    ),
+    "oldest recent set is damaged": (replace(LOG, damaged=listed(document, 2)), RECENT, []),
     "newest set is lost": (replace(SETS, lost=lost(3)), OldSets(1), [document(1)]),
     "successor in a series is lost": (replace(SERIES, lost=lost(3)), OldSets(), []),
     "evicted before a damaged set": (DAMAGED, EVICTED, []),
