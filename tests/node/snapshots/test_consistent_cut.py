@@ -21,7 +21,13 @@ from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, outbox_counter
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
-from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut, read_counters
+from perdure.node.snapshots.consistent_cut import (
+    MessageCounters,
+    check_cut,
+    read_counters,
+    start_all,
+    take_cut,
+)
 from perdure.node.snapshots.messages import CutStep
 
 
@@ -223,3 +229,94 @@ def test_closed_barrier_rejects_later_requests() -> None:
             await barrier.store(1, frozenset())
 
     play(body)
+
+
+class BusyPartition:
+    """Stands in for a processor that applies a record per millisecond, and for its tables."""
+
+    def __init__(self, partition: int, flush_ms: int, halts_at_ms: float = float("inf")) -> None:
+        self.partition, self.flush_ms, self.halts_at_ms = partition, flush_ms, halts_at_ms
+        self.is_held = self.is_open = False
+        self.store, self.durable_lsn = self, 0
+        self._loop = asyncio.get_running_loop()
+        self._started_at = self._loop.time()
+
+    @property
+    def applied_lsn(self) -> int:
+        return round(1000 * (self._loop.time() - self._started_at))
+
+    def check_available(self) -> None:
+        if self.applied_lsn >= self.halts_at_ms:
+            raise PartitionUnavailable("halted")
+
+    def hold_flushes(self, on_idle) -> None:
+        self.is_held = True
+        self._loop.call_later(self.flush_ms / 1000, on_idle)  # A flush is already running.
+
+    def flush_held(self, on_idle) -> None:
+        def finish(lsn: int) -> None:
+            self.durable_lsn = lsn
+            on_idle()
+
+        self._loop.call_later(self.flush_ms / 1000, finish, self.applied_lsn)
+
+    def release_flushes(self) -> None:
+        self.is_held = False
+
+    def open(self) -> "BusyPartition":
+        assert self.is_held
+        self.is_open = True
+        return self
+
+    def release(self) -> None:
+        self.is_open = False
+
+
+def test_cut_captures_all_partitions_when_the_last_running_flush_ends() -> None:
+    async def main(_: SimLoop) -> None:
+        partitions, cuts = [BusyPartition(0, 10), BusyPartition(1, 30)], []
+        held = await take_cut(
+            partitions,
+            lambda number: partitions[number].open(),
+            lambda: cuts.append(partitions[0].applied_lsn),
+        )
+        assert cuts == [30]
+        assert [(each.partition, each.lsn) for each in held] == [(0, 30), (1, 30)]
+        assert all(each.is_open and not each.is_held for each in partitions)
+
+    run(1, main)
+
+
+@pytest.mark.parametrize(
+    ("flush_ms", "halts_at_ms", "error"),
+    [
+        (SNAPSHOT_CUT_MS, 0, PartitionUnavailable),
+        (30, 20, PartitionUnavailable),
+        (SNAPSHOT_CUT_MS, float("inf"), SnapshotsUnavailable),
+    ],
+    ids=["halted before", "halts during the cut", "slow disk"],
+)
+def test_failed_cut_releases_flushes_and_tables(flush_ms, halts_at_ms, error) -> None:
+    async def main(_: SimLoop) -> None:
+        partitions = [BusyPartition(0, 10), BusyPartition(1, flush_ms, halts_at_ms)]
+        with pytest.raises(error):
+            await take_cut(partitions, lambda number: partitions[number].open())
+        assert not any(each.is_open or each.is_held for each in partitions)
+
+    run(1, main)
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_operations_start_together_and_finish_with_the_last(count: int) -> None:
+    callbacks = []
+    done = start_all([callbacks.append] * count)
+    assert len(callbacks) == count
+    for callback in callbacks:
+        assert not done.is_set()
+        callback()
+    assert done.is_set()
+
+
+def test_check_cut_covers_both_directions() -> None:
+    with pytest.raises(SnapshotsUnavailable):
+        check_cut([counters(0, 0, 1, 1), counters(1, 0, 1, 0)])

@@ -3,28 +3,33 @@
 import random
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from msgspec.structs import replace
+from tests.node.snapshots.sample_destination import Destination, pack, save, upload
 from tests.node.snapshots.sample_snapshots import FINGERPRINT, OWNER, fill, take
 from tests.simulation.harness.environment.disk import SimDisk
 from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
 from tests.simulation.harness.environment.ports import SimStore, SimTables
 from tests.simulation.harness.environment.table_backup import SimHeldTables, rows_of
+from tests.support.snapshot_generations import FIRST
+from tests.support.snapshot_sets import make_set
 
-from perdure.core.errors import SnapshotDamaged, SnapshotForeign
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotDamaged, SnapshotForeign
 from perdure.core.invariant import InvariantViolation
 from perdure.core.limits import (
     SNAPSHOT_CHUNK_BYTES_MAX,
     SNAPSHOT_CHUNK_BYTES_MIN,
     SNAPSHOT_CHUNKS_TARGET,
 )
-from perdure.engine.tables.meta import META_KEY
+from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.snapshot_format import (
     CLUSTER_KEY,
+    PIN_KINDS,
     Latest,
     Manifest,
     Retained,
@@ -34,6 +39,9 @@ from perdure.node.snapshots.snapshot_format import (
     encode,
     latest_key,
     manifest_key,
+    pack_key,
+    pack_name,
+    pin_key,
     set_key,
 )
 from perdure.node.snapshots.table_backup import LmdbTableBackup, install_tables, read_meta
@@ -419,3 +427,128 @@ def test_list_sets_skips_unreadable_sets(store: DirectoryStore) -> None:
     assert snapshot_files.read_set(store, "other", FINGERPRINT) is None
     with pytest.raises(SnapshotDamaged):
         snapshot_files.read_set(store, "zzz", FINGERPRINT)
+
+
+@pytest.mark.parametrize(
+    "changes", [{"fingerprint": "ee" * 16}, {"partition": 3}, {"lsn": 299}, {"epoch": 9}]
+)
+def test_tables_that_contradict_their_manifest_are_not_installed(
+    store: DirectoryStore, taken: Retained, tmp_path: Path, changes: dict
+) -> None:
+    other = replace(snapshot_files.read_manifest(store, 2, taken, FINGERPRINT), id="b", **changes)
+    content = store.get(chunk_key(2, taken.lsn, taken.id, 0)).content
+    store.put(chunk_key(other.partition, other.lsn, other.id, 0), content)
+    retained, folder = snapshot_files.put_manifest(store, other), tmp_path / "p"
+    with pytest.raises(SnapshotDamaged, match="the manifest says"):
+        snapshot_files.install_snapshot(store, other.partition, retained, other.fingerprint, folder)
+    assert not folder.exists()
+
+
+@pytest.mark.parametrize(
+    ("changes", "error"),
+    [
+        ({"size": 1}, SnapshotDamaged),
+        ({"tables_format": STORE_FORMAT_VERSION + 1}, SnapshotForeign),
+    ],
+)
+def test_inconsistent_or_newer_manifest_is_rejected(store, taken, changes, error) -> None:
+    other = replace(snapshot_files.read_manifest(store, 2, taken, FINGERPRINT), id="b", **changes)
+    retained = snapshot_files.put_manifest(store, other)
+    with pytest.raises(error):
+        snapshot_files.read_usable_manifest(store, 2, retained, FINGERPRINT)
+
+
+def test_chunk_that_decompresses_to_too_few_bytes_is_rejected(store, taken) -> None:
+    document = snapshot_files.read_manifest(store, 2, taken, FINGERPRINT)
+    chunk = replace(document.chunks[0], size=document.size + 1)
+    with pytest.raises(SnapshotDamaged, match="size"):
+        snapshot_files.get_chunk(store, replace(document, chunks=(chunk,)), 0)
+
+
+def test_damaged_pack_is_rejected() -> None:
+    store = Destination()
+    document = snapshot_files.read_manifest(store, 0, upload(store, 5), FIRST.fingerprint)
+    store.bucket.flip(pack(5), 0)
+    with pytest.raises(SnapshotDamaged, match="checksum"):
+        list(snapshot_files.get_image(store, document))
+
+
+@pytest.mark.parametrize(("partition", "lsns"), [(1, (2, 1)), (0, (1, 2))])
+def test_misplaced_or_unordered_latest_is_rejected(partition, lsns) -> None:
+    retained = tuple(Retained("a", lsn, 1, 1, 1, "") for lsn in lsns)
+    latest = Latest(fingerprint=FINGERPRINT, partition=partition, version=1, retained=retained)
+    with pytest.raises(SnapshotDamaged):
+        snapshot_files.decode_latest(encode(latest), 0, FINGERPRINT)
+
+
+def test_sets_are_listed_newest_first_and_never_overwritten() -> None:
+    store = Destination()
+    older, newer, deleted = (save(store, upload(store, lsn)) for lsn in (9, 10, 11))
+    snapshot_files.put_set(store, replace(newer, members=()))
+    store.race(lambda: store.delete(set_key(deleted.name)), after_requests=1)
+    assert list(snapshot_files.list_sets(store, FIRST.fingerprint)) == [newer, older]
+
+
+@pytest.mark.parametrize("kind", PIN_KINDS)
+def test_pin_stands_in_for_a_missing_or_damaged_set(kind) -> None:
+    store, document = Destination(), make_set([])
+    store.put(pin_key(document.name, kind), encode(document))
+    assert list(snapshot_files.list_sets(store, document.fingerprint)) == [document]
+    store.put(set_key(document.name), b"?")
+    assert list(snapshot_files.list_sets(store, document.fingerprint)) == [document]
+
+
+def test_foreign_or_unreachable_set_is_not_skipped() -> None:
+    store = Destination()
+    document = save(store, upload(store, 1))
+    with pytest.raises(SnapshotForeign):
+        list(snapshot_files.list_sets(store, "ee" * 16))
+    store.errors[set_key(document.name)] = ObjectStoreUnavailable("timed out")
+    with pytest.raises(ObjectStoreUnavailable):
+        list(snapshot_files.list_sets(store, document.fingerprint))
+
+
+# --- Writing and deleting -------------------------------------------------------------------------
+
+
+def test_cluster_that_loses_the_race_for_a_prefix_is_rejected() -> None:
+    store = Destination()
+    store.race(lambda: snapshot_files.claim_prefix(store, FIRST), after_requests=1)
+    with pytest.raises(SnapshotForeign):
+        snapshot_files.claim_prefix(store, OWNER)
+
+
+def test_short_read_is_not_uploaded() -> None:
+    image = SimpleNamespace(read=lambda _size, _offset: b"a")
+    with pytest.raises(InvariantViolation):
+        snapshot_files.put_chunk(Destination(), "key", image, (0, 2))
+
+
+def test_manifest_that_the_store_drops_fails_the_upload() -> None:
+    store = Destination()
+    store.bucket.on_change = store.delete
+    with pytest.raises(SnapshotDamaged):
+        upload(store, 1)
+
+
+def test_manifest_is_deleted_first_and_packs_only_with_their_own_upload() -> None:
+    store, deleted = Destination(), []
+    upload(store, 1)
+    upload(store, 2, reuses=(1,))
+    store.put(chunk := chunk_key(0, 2, "id2", 0), b"")
+    store.put(manifest_key(0, 2, "rival"), b"")
+    store.put(pack_key(0, pack_name(2, "rival", 0)), b"")
+    store.bucket.on_change = deleted.append
+    snapshot_files.delete_snapshot(store, 0, 1, "id1")
+    snapshot_files.delete_upload(store, 0, 2, "id2")
+    assert deleted == [manifest_key(0, 1, "id1"), manifest_key(0, 2, "id2"), chunk, pack(2)]
+
+
+@pytest.mark.parametrize("key", [pack(5), chunk_key(0, 5, "a", 0)])
+def test_any_older_pack_or_chunk_of_the_partition_is_found(key: str) -> None:
+    store = Destination()
+    upload(store, 9)
+    store.put(key, b"")
+    assert snapshot_files.has_objects_before(store, 0, 6)
+    assert not snapshot_files.has_objects_before(store, 0, 5)
+    assert not snapshot_files.has_objects_before(store, 1, 6)
