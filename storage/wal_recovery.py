@@ -109,6 +109,9 @@ def open_wal(
         walk.read_file(seq, skip_if_dead=is_dead if seq < checkpoint_seq else None)
     tail = walk.finish()
     walk.rewrite_last_group()
+    # The previous process may have been killed just after renaming a spare file. A power loss could
+    # then undo the rename, and discard everything that is written to that file from now on.
+    disk.sync_folder(FOLDER)
     wal = Wal(disk, identity, sizes, entropy, walk.files, tail)
     if disk.free_bytes() < sizes.reserve:
         wal.shorten_last_file()

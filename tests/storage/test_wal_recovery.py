@@ -1,9 +1,12 @@
 """Opening a log: intact groups are read, a torn tail ends the log, and damage is reported."""
 
+import random
 import re
+from itertools import product
 
 import pytest
-from tests.simulation.harness.environment.disk import SimDisk
+from msgspec.structs import replace
+from tests.simulation.harness.environment.disk import PowerLoss, SimDisk
 from tests.storage import sample_logs
 from tests.storage.sample_logs import Reading, checkpoint, new_disk, open_log, store, write
 
@@ -15,6 +18,7 @@ from perdure.storage.wal_format import (
     FRAME_HEADER_BYTES,
     FileHeader,
     Frame,
+    decode_file_header,
     encode_file_header,
     encode_frame_header,
 )
@@ -41,10 +45,20 @@ def _positions(disk: SimDisk) -> list[int]:
     return [position for _, position, _, _ in reading.frames if position % SECTOR_BYTES == 0]
 
 
+def _change_header(disk: SimDisk, seq: int, **changes: int) -> None:
+    content = disk.read_file(file_name(seq))
+    header = replace(decode_file_header(content), **changes)
+    disk.overwrite(file_name(seq), encode_file_header(header) + content[SECTOR_BYTES:])
+
+
 def test_open_log_in_empty_directory() -> None:
     disk = new_disk()
     assert open_log(disk).frames == []
     assert open_log(disk).recovered.torn_at is None
+
+
+def test_sizes_are_optional() -> None:
+    assert open_log(_small_log(marked=True), sizes=None).bodies == BODIES
 
 
 def test_reopened_log_has_all_frames() -> None:
@@ -156,9 +170,10 @@ def test_torn_group_is_never_read_later() -> None:
         write(reading.wal, [store(4 + number, b"%d" % number)])
 
 
-def test_last_group_is_written_again() -> None:
+@pytest.mark.parametrize("seed", range(4))
+def test_last_group_is_written_again(seed: int) -> None:
     """After a failed sync the kernel considers pages written. Then the process is restarted."""
-    disk = new_disk()
+    disk = SimDisk(random.Random(seed))
     wal = open_log(disk).wal
     write(wal, [store(0, b"safe")])
     wal.append([store(1, b"seen, not stored")])
@@ -177,6 +192,70 @@ def test_unsynced_group_survives_process_kill() -> None:
     wal.append([store(0, b"unsynced")])
     disk.kill()
     assert open_log(disk).bodies == [b"unsynced"]
+    assert not disk.is_dirty("wal/")
+
+
+def test_no_frame_of_a_torn_group_is_replayed() -> None:
+    disk = new_disk()
+    write(open_log(disk).wal, [store(0, b"one"), store(1, b"two")])
+    disk.flip(FIRST, disk.read_file(FIRST).index(b"two"), 1)
+    assert open_log(disk).bodies == []
+
+
+@pytest.mark.parametrize("group_id", [1, 2**32 - 1])
+@pytest.mark.parametrize("size", [10, 256 * 1024 - FRAME_HEADER_BYTES, 300_000])
+def test_mark_proves_damage_at_any_distance_and_group_id(group_id: int, size: int) -> None:
+    disk = new_disk()
+    open_log(disk, WalSizes(first_file=320 * 1024))
+    _change_header(disk, 1, first_group_id=group_id)
+    wal = open_log(disk).wal
+    write(wal, [replace(store(0, bytes(size)), record_count=2)], [wal.mark_frame()])
+    assert open_log(disk).recovered.frames == 2
+    disk.flip(FIRST, SECTOR_BYTES + FRAME_HEADER_BYTES, 1)
+    with pytest.raises(LogDamaged, match="intact later data"):
+        open_log(disk)
+
+
+@pytest.mark.parametrize(
+    ("position", "changes", "count"),
+    [
+        pytest.param(512, {}, 1, id="intact"),
+        pytest.param(512, {"frame_seq": 2}, 0, id="wrong frame number"),
+        pytest.param(512, {"prev_crc": 1}, 0, id="wrong predecessor"),
+        pytest.param(512, {"group": (0, 1)}, 0, id="earlier group"),
+        pytest.param(512, {"group": (1, 2)}, 0, id="wrong position in the group"),
+        pytest.param(512, {"flags": 0}, 0, id="unfinished group"),
+        pytest.param(1024, {"group": (2, 1), "nonce": 8}, 0, id="later group of another file"),
+        pytest.param(1025, {"group": (2, 1)}, 0, id="later group quoted in a payload"),
+    ],
+)
+def test_stray_frame_is_neither_replayed_nor_taken_for_damage(position, changes, count) -> None:
+    disk = new_disk()
+    open_log(disk)
+    _change_header(disk, 1, nonce=7)
+    fields = {"flags": FLAG_GROUP_END, "frame_seq": 1, "prev_crc": 0, "group": (1, 1), "nonce": 7}
+    header, _ = encode_frame_header(store(0, b"one"), **fields | changes)
+    disk.open(FIRST).write([header, b"one"], position)
+    assert len(open_log(disk).frames) == count
+
+
+def test_frame_may_reach_the_end_of_its_file_but_not_exceed_it() -> None:
+    disk, body = new_disk(), b"x" * (4096 - SECTOR_BYTES - FRAME_HEADER_BYTES)
+    write(open_log(disk).wal, [store(0, body)])
+    assert open_log(disk).bodies == [body]
+    _change_header(disk, 1, file_bytes=2048)
+    reading = open_log(disk)
+    assert (reading.bodies, reading.wal.statistics().disk_bytes) == ([], 2048)
+
+
+@pytest.mark.parametrize(("free_bytes", "size"), [(1023, 2048), (1024, 4096)])
+def test_last_file_is_shortened_only_on_a_full_disk(free_bytes: int, size: int) -> None:
+    disk, sizes = new_disk(), replace(sample_logs.SIZES, small_file=1024)
+    write(open_log(disk).wal, [store(0, b"one")])
+    disk.capacity -= disk.free_bytes() - free_bytes
+    for _ in range(2):
+        reading = open_log(disk, sizes)
+        assert (reading.bodies, reading.wal.statistics().disk_bytes) == ([b"one"], size)
 
 
 # --- Several files --------------------------------------------------------------------------------
@@ -200,6 +279,14 @@ def test_log_files_are_read_in_order() -> None:
     assert reading.wal.statistics().files == 4
 
 
+def test_recovered_records_prevent_recycling() -> None:
+    disk = new_disk()
+    _fill(disk, 2)
+    wal = open_log(disk).wal
+    write(wal, [checkpoint()])
+    assert wal.recycle(lambda segment, end: False) == 0
+
+
 def test_missing_log_file_is_reported() -> None:
     disk = new_disk()
     _fill(disk, 4)
@@ -215,6 +302,51 @@ def test_log_file_that_ends_early_is_damage() -> None:
     disk.flip(file_name(2), last, 0x01)
     with pytest.raises(LogDamaged, match=f"{re.escape(file_name(2))} is damaged at byte {last}:"):
         open_log(disk)
+
+
+@pytest.mark.parametrize("field", ["file_seq", "first_frame_seq", "prev_crc", "first_group_id"])
+def test_file_must_continue_the_previous_one(field: str) -> None:
+    disk = new_disk()
+    _fill(disk, 2)
+    _change_header(disk, 2, **{field: 99})
+    with pytest.raises(LogDamaged):
+        open_log(disk)
+
+
+def test_file_started_by_a_killed_process_survives_a_later_power_loss() -> None:
+    """The process may have renamed the spare file without syncing the folder."""
+    for step, seed in product(range(1, 8), range(4)):
+        disk = SimDisk(random.Random(seed))
+        wal = open_log(disk).wal
+        write(wal, [store(0, b"x" * 3000)])
+        wal.ensure_spare()
+        disk.power_loss_at = disk.steps + step
+        with pytest.raises(PowerLoss):
+            wal.append([store(1, b"x" * 3000)])
+        disk.kill()  # only the process stops, so the cache is intact
+        write(open_log(disk, seed=2).wal, [store(1, b"acknowledged")])
+        disk.lose_power()
+        assert open_log(disk).bodies[1:] == [b"acknowledged"], (step, seed)
+
+
+def test_file_with_the_last_intact_checkpoint_is_never_skipped() -> None:
+    disk = new_disk()
+    groups = ([store(offset, b"x" * 3000), checkpoint()] for offset in range(3))
+    write(open_log(disk).wal, *groups)
+    disk.flip(file_name(3), disk.read_file(file_name(3)).index(b"checkpoint"), 1)
+    reading = open_log(disk, dead=((1, 0),))
+    assert {seq for seq, _, _, _ in reading.frames} == {2}
+    write(reading.wal, [checkpoint()])
+    assert reading.wal.recycle(lambda segment, end: False) == 0
+
+
+def test_damage_after_a_skipped_file_is_reported() -> None:
+    disk = new_disk()
+    groups = ([store(0, b"x" * 3000, partition), checkpoint()] for partition in (1, 2, 3))
+    write(open_log(disk).wal, *groups)
+    disk.flip(file_name(2), SECTOR_BYTES, 1)
+    with pytest.raises(LogDamaged, match=f"{file_name(2)} is damaged"):
+        open_log(disk, dead=((1, 0),))
 
 
 def test_damaged_file_header_is_reported() -> None:
@@ -327,3 +459,4 @@ def test_frame_with_other_nonce_is_ignored() -> None:
     content[position : position + len(header) + 4] = header + b"past"
     disk.overwrite(file_name(seq), bytes(content))
     assert open_log(disk).bodies == [b"one"]
+    assert open_log(disk).recovered.torn_at is None
