@@ -5,8 +5,10 @@ import random
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
+import lmdb
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -260,6 +262,53 @@ def test_first_commit_makes_the_folder_durable(
         store.commit([], [], [(b"key", b"other")])
         store.close()
     assert synced == [folder, tmp_path] * 2
+
+
+def test_lmdb_syncs_every_commit(tmp_path: Path) -> None:
+    """Only a power loss would reveal these settings."""
+    with closing(LmdbStore(tmp_path)) as store:
+        flags = store._env.flags()
+    assert (flags["sync"], flags["metasync"], flags["writemap"]) == (True, True, False)
+
+
+@pytest.mark.parametrize("is_compacted", [True, False], ids=["compacted", "started over"])
+def test_nothing_is_committed_to_a_new_file_until_its_name_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_compacted: bool
+) -> None:
+    def fail(path: Path) -> None:
+        raise OSError("sync failure")
+
+    with closing(LmdbStore(tmp_path)) as store:
+        store.commit([], [], [(b"a", b"1")])
+        if is_compacted:
+            compaction = store.begin_compaction()
+            compaction.copy()
+            compaction.switch()
+        else:
+            assert store.start_over((tmp_path / "data.mdb").unlink)
+        monkeypatch.setattr("perdure.storage.kv_store.sync_path", fail)
+        for _ in range(2):
+            with pytest.raises(OSError, match="sync failure"):
+                store.commit([], [], [(b"b", b"2")])
+        store.refresh()
+        assert store.get(b"b") is None
+
+
+@pytest.mark.parametrize(
+    ("cause", "error"),
+    [(lmdb.DiskError, OSError), (lmdb.Error, OSError), (lmdb.CorruptedError, StoreUnreadable)],
+)
+def test_failed_commit_is_reported_and_writes_nothing(tmp_path, monkeypatch, cause, error) -> None:
+    def fail(txn, *changes) -> None:
+        txn.put(b"a", b"1")
+        raise cause("halfway")
+
+    monkeypatch.setattr("perdure.storage.kv_store.write_rows", fail)
+    with closing(LmdbStore(tmp_path)) as store:
+        with pytest.raises(error, match="halfway"):
+            store.commit([], [], [(b"a", b"1"), (b"b", b"2")])
+        store.refresh()
+        assert _all(store) == {}
 
 
 def test_file_that_is_no_lmdb_store_is_rejected(tmp_path: Path) -> None:

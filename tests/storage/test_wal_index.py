@@ -113,6 +113,106 @@ def test_read_records_by_offset(writes: list[Write], size: int, upper: int) -> N
         written.wal = _open(disk)  # then read again after recovery
 
 
+def _write_runs(disk: SimDisk, runs: str) -> Wal:
+    """Writes a group for each run: "S0-2" stores offsets 0 and 1, and "R0-2" repairs them."""
+    wal = _open(disk)
+    for run in runs.split():
+        first, end = map(int, run[1:].split("-"))
+        kind = {"S": FrameType.STORE, "R": FrameType.REPAIR, "T": FrameType.TRIM}[run[0]]
+        wal.append([_frame(kind, KEYS[0], first, end - first)])
+        wal.sync()
+    return wal
+
+
+@pytest.mark.parametrize("spacing", [1, 1024, wal_index.SPACING_BYTES])
+@pytest.mark.parametrize(
+    ("runs", "lower", "upper", "first", "count"),
+    [
+        pytest.param("S0-2 S2-4 S4-6 S6-8", 1, 7, 1, 6, id="parts of frames"),
+        pytest.param("S0-2 S3-5", 0, 9, 0, 2, id="stops at a gap"),
+        pytest.param("S0-2 S3-5 S6-7", 2, 9, 3, 0, id="starts in a gap"),
+        pytest.param("S3-5 S6-7", 0, 9, 3, 0, id="starts before the first record"),
+        pytest.param("S3-5", 0, 3, None, 0, id="next record is out of range"),
+        pytest.param("S0-2 S4-6 R2-4", 0, 9, 0, 6, id="repaired gap"),
+        pytest.param("R4-6 R1-5 R0-2", 0, 9, 0, 6, id="unordered, overlapping repairs"),
+        pytest.param("S5-6 R3-4", 0, 9, 3, 0, id="next record is repaired"),
+        pytest.param("R5-6 S3-4", 0, 9, 3, 0, id="next record is stored"),
+        pytest.param("S4-6 R0-2", 4, 9, 4, 2, id="repair below the end"),
+        pytest.param("R4-6 S0-2", 4, 9, 4, 2, id="store below the end"),
+        pytest.param("S0-2 T2-4", 0, 9, 0, 2, id="other frames hold no records"),
+    ],
+)
+def test_read_returns_consecutive_records_or_the_next_offset(
+    monkeypatch, spacing, runs, lower, upper, first, count
+) -> None:
+    monkeypatch.setattr(wal_index, "SPACING_BYTES", spacing)
+    found = _write_runs(SimDisk(random.Random(1)), runs).read_records(KEYS[0], lower, upper, 9999)
+    assert found.first_offset == first
+    assert list(found.records) == [_record(KEYS[0], lower + each) for each in range(count)]
+
+
+def test_read_stops_at_the_size_limit_but_returns_at_least_one_record() -> None:
+    wal, size = _write_runs(SimDisk(random.Random(1)), "S0-4"), len(_record(KEYS[0], 0))
+    for bytes_max, count in ((0, 1), (size, 1), (size + 1, 2)):
+        assert len(wal.read_records(KEYS[0], 0, 4, bytes_max).records) == count
+
+
+def test_read_ignores_other_segments_and_partitions() -> None:
+    wal = _open(SimDisk(random.Random(1)))
+    for offset in range(2):
+        wal.append([_frame(FrameType.STORE, key, offset, 1) for key in KEYS])
+        wal.sync()
+    for key in KEYS:
+        assert wal.read_records(key, 0, 2, 9999).records == [_record(key, 0), _record(key, 1)]
+
+
+@pytest.mark.parametrize("spacing", [1, wal_index.SPACING_BYTES])
+@pytest.mark.parametrize("runs", ["S0-1 S1-2 S2-3", "R0-1 R1-2", "S0-1 R1-2"])
+@pytest.mark.parametrize("byte", [10, FRAME_HEADER_BYTES], ids=["header", "body"])
+def test_first_corrupt_frame_is_reported(monkeypatch, spacing, runs, byte) -> None:
+    monkeypatch.setattr(wal_index, "SPACING_BYTES", spacing)
+    disk = SimDisk(random.Random(1))
+    wal = _write_runs(disk, runs)
+    disk.flip(file_name(1), 1024 + byte, 1)
+    disk.flip(file_name(1), 1536, 1)
+    with pytest.raises(LogDamaged, match="at byte 1024"):
+        wal.read_records(KEYS[0], 0, 3, 9999)
+
+
+@pytest.mark.parametrize(
+    ("runs", "damaged", "lower", "count"),
+    [
+        ("S0-1 S1-2", 512 + FRAME_HEADER_BYTES, 1, 1),
+        ("S0-1 S1-2", 1024, 0, 1),
+        ("S0-1 R1-2", 1024, 0, 1),
+        ("S1-2 S2-3", 1024, 0, 0),
+        ("R0-1 R1-2", 1024 + FRAME_HEADER_BYTES, 0, 1),
+        ("R0-1 R2-3", 1024, 0, 1),
+    ],
+)
+def test_read_succeeds_next_to_a_corrupt_frame(runs, damaged, lower, count) -> None:
+    disk = SimDisk(random.Random(1))
+    wal = _write_runs(disk, runs)
+    disk.flip(file_name(1), damaged, 1)
+    assert len(wal.read_records(KEYS[0], lower, lower + 1, 9999).records) == count
+
+
+def test_frame_from_an_earlier_use_of_the_file_is_corrupt() -> None:
+    disk = SimDisk(random.Random(1))
+    _write_runs(disk, "S0-1 S1-2")
+    frames = wal_index.scan_frames(disk.open(file_name(1)), nonce=0, start=512, end=2048)
+    assert list(frames) == [(512, None)]
+
+
+def test_scanned_ranges_cover_only_the_neighbourhood_of_indexed_frames() -> None:
+    index, spacing = wal_index.FrameIndex(), wal_index.SPACING_BYTES
+    for offset, position in enumerate((0, spacing - 1, spacing, 5 * spacing)):
+        index.add(_frame(FrameType.STORE, KEYS[0], offset, 1), position)
+    ranges = [(0, spacing), (spacing, 2 * spacing), (5 * spacing, 5 * spacing + 1)]
+    for lower, skipped in enumerate((0, 0, 1, 2)):
+        assert list(index.ranges(KEYS[0], lower)) == ranges[skipped:]
+
+
 def test_frame_index_is_sparse(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wal_index, "SPACING_BYTES", 2048)
     disk = SimDisk(random.Random(1))

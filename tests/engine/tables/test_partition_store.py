@@ -8,15 +8,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from tests.engine.engine_harness import Partition, upgraded
 from tests.simulation.harness.environment.disk import SimDisk
 from tests.simulation.harness.environment.ports import SimStore, SimTables
 
 from perdure.core.errors import StoreUnreadable
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
+from perdure.engine.commands.apply_version import PACKED_ROWS
+from perdure.engine.tables.meta import STORE_FORMAT_VERSION
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import Flush, PartitionStore, Rows, TableId
 from perdure.storage.kv_store import KeyValueStore, LmdbStore, MapFull
+from perdure.storage.memory import MemoryStore
 
 FINGERPRINT = b"F" * 16
 KEYS = st.sampled_from([b"a", b"ab", b"b", b"b\xff", b"c", b"\x00", b"\xff"])
@@ -298,6 +302,131 @@ def test_second_flush_violates_invariant() -> None:
     assert not store.is_dirty()
     with pytest.raises(InvariantViolation, match="one flush at a time"):
         store.freeze()
+
+
+def test_only_committed_records_are_reported_as_durable() -> None:
+    tables = SimTables(SimDisk(random.Random(1)))
+    store = _store(SimStore(tables))
+    store.sequences.put(b"early", 1)
+    store.applied_lsn = 1
+    flush = store.freeze()
+    store.sequences.put(b"late", 2)
+    store.applied_lsn = 2
+    assert store.durable_lsn == 0
+    flush.run()
+    store.finish(flush)
+    assert store.durable_lsn == store.statistics().durable_lsn == 1
+    assert store.is_dirty()
+    assert store.sequences.scan(b"", 9) == [(b"early", 1), (b"late", 2)]
+    tables.disk.lose_power()
+    store = _store(SimStore(tables))
+    assert (store.applied_lsn, store.durable_lsn, store.is_dirty()) == (1, 1, False)
+    assert store.sequences.scan(b"", 9) == [(b"early", 1)]
+
+
+@pytest.mark.parametrize("step", [1, 2])
+def test_rows_and_their_lsn_are_committed_together(step: int) -> None:
+    tables = SimTables(SimDisk(random.Random(1)))
+    store = _store(SimStore(tables))
+    store.sequences.put(b"x", 1)
+    store.applied_lsn = 1
+    tables.disk.power_loss_at = tables.disk.steps + step
+    with pytest.raises(SystemExit):
+        store.flush_inline()
+    tables.disk.lose_power()
+    store = _store(SimStore(tables))
+    assert (store.applied_lsn, store.sequences.get(b"x")) in ((0, None), (1, 1))
+
+
+def test_inline_flush_grows_the_map_but_reports_a_full_disk() -> None:
+    tables = SimTables(SimDisk(random.Random(1)), map_bytes=8)
+    store = _store(SimStore(tables))
+    store.applied_lsn = 1
+    store.flush_inline()
+    store.applied_lsn, tables.refusals = 2, 1
+    with pytest.raises(OSError, match="disk full"):
+        store.flush_inline()
+    assert store.durable_lsn == _store(SimStore(tables)).applied_lsn == 1
+
+
+def test_flush_stores_deletions() -> None:
+    store = _store(MemoryStore())
+    kept, cleared = b"g" * 24, b"h" * 24
+    store.sequences.put(b"x", 1)
+    for group in (kept, cleared):
+        store.notifications.put(group, b"a", 1)
+        store.notifications.put(group, b"b", 2)
+    store.flush_inline()
+    store.sequences.delete(b"x")
+    store.notifications.delete(kept, b"a")
+    store.notifications.clear(cleared)
+    store.notifications.put(cleared, b"c", 3)
+    store.flush_inline()
+    assert store.sequences.scan(b"", 9) == []
+    assert store.notifications.scan(kept) == [(b"b", 2)]
+    assert store.notifications.scan(cleared) == [(b"c", 3)]
+
+
+def test_flush_includes_pending_rows_of_the_invoked_index() -> None:
+    harness = upgraded()
+    id, partition = harness.invoke(), harness.partitions[0]
+    partition.flush()
+    assert list(Partition(0, 1, partition.kv_store).store.invoked.oldest()) == [
+        (harness.session(id), id)
+    ]
+
+
+def test_data_loss_and_apply_version_survive_a_restart() -> None:
+    store = _store(MemoryStore())
+    store.lost_epoch, store.may_repeat = 4, True
+    store.apply_version, store.apply_release = 2, "0.2.0"
+    store.flush_inline()
+    store = _store(store.kv_store)
+    assert (store.lost_epoch, store.may_repeat) == (4, True)
+    assert (store.apply_version, store.apply_release) == (2, "0.2.0")
+    assert store.opened_meta.format == STORE_FORMAT_VERSION
+
+
+def test_flush_commits_rows_in_key_order() -> None:
+    store, rows = _store(MemoryStore()), []
+    store.kv_store.commit = lambda cleared, deleted, written, may_pack: rows.extend(written)
+    store.sequences.put(b"b", 1)
+    store.sequences.put(b"a", 2)
+    store.flush_inline()
+    assert [key[1:] for key, _ in rows] == [b"meta", b"a", b"b"]
+
+
+def test_rows_are_packed_only_once_every_node_can_read_them() -> None:
+    store, may_pack = _store(MemoryStore()), []
+    store.kv_store.commit = lambda *arguments: may_pack.append(arguments[-1])
+    for version in (PACKED_ROWS - 1, PACKED_ROWS):
+        store.apply_version = version
+        store.flush_inline()
+    assert may_pack == [False, True]
+
+
+@pytest.mark.parametrize(("method", "lsn"), [(PartitionStore.reset, 0), (PartitionStore.reload, 7)])
+def test_replacing_the_tables_discards_their_lsns_and_unflushed_rows(method, lsn: int) -> None:
+    tables = SimTables(SimDisk(random.Random(1)))
+    store, replacement = _store(SimStore(tables)), _store(SimStore(tables))
+    store.applied_lsn, replacement.applied_lsn = 9, 7
+    store.flush_inline()
+    replacement.flush_inline()
+    store.sequences.put(b"x", 1)
+    method(store)
+    assert (store.applied_lsn, store.durable_lsn, store.sequences.get(b"x")) == (lsn, lsn, None)
+    store.freeze()
+    with pytest.raises(InvariantViolation, match="no flush is running"):
+        method(store)
+
+
+def test_durable_lsn_never_decreases() -> None:
+    store = _store(MemoryStore())
+    store.applied_lsn = 2
+    store.flush_inline()
+    store.applied_lsn = 1
+    with pytest.raises(InvariantViolation, match="only grows"):
+        store.flush_inline()
 
 
 def test_flush_can_be_retried() -> None:
