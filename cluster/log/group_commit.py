@@ -293,6 +293,8 @@ class WalWriter:
             self._staged.extendleft(reversed(kept))
             self._staged_bytes += sum(item.size for item in kept)
             self._is_blocked = True
+            # A flush requested during this write never runs, and must not suppress the retry.
+            self._is_scheduled = False
             self._set_full()
             return
         # Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed

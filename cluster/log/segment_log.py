@@ -273,8 +273,12 @@ class SegmentLog(Generic[C]):
         immediately.
         """
         sender = self._sender
-        if sender is None or self.is_stopped:
+        if self._batcher.sender is None or self.is_stopped:
             on_checked(not self.is_stopped)
+            return
+        if sender is None:
+            # Another node may have sealed the only replica, which an idle writer doesn't notice.
+            on_checked(self._server.probe(self.params.ref))
             return
         sender.checks.add(
             self.params,

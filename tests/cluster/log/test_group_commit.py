@@ -15,7 +15,7 @@ from tests.storage.sample_logs import open_log, store
 from perdure.cluster.log.group_commit import DISK_FULL_RETRY_MS, WAL_MARK_IDLE_MS
 from perdure.core.errors import LogFailed
 from perdure.storage.wal import WalSizes
-from perdure.storage.wal_format import FrameType
+from perdure.storage.wal_format import FRAME_HEADER_BYTES, FrameType
 
 Body = Callable[[LogServerHarness], Coroutine[Any, Any, None]]
 SMALL = WalSizes(first_file=4096, file=4096, free_min=0, reserve=1024)
@@ -314,3 +314,160 @@ def test_recycling_ends_full_disk() -> None:
         assert not harness.server.is_full
 
     _run(body, SMALL)
+
+
+@pytest.mark.parametrize("is_writing", [False, True])
+def test_frames_staged_behind_a_full_disk_are_written_once_there_is_space(is_writing: bool) -> None:
+    """The last frame arrives either during or after the write that runs out of space."""
+
+    async def body(harness: LogServerHarness) -> None:
+        acked: list[int] = []
+        harness.hold_syncs()
+        harness.disk.copies_on_write, harness.disk.capacity = True, 0
+        for number in range(2):
+            harness.writer.stage(store(number, b"x"), partial(acked.append, number))
+        await (run_loop() if is_writing else harness.sync())
+        harness.writer.stage(store(2, b"x"), partial(acked.append, 2))
+        harness.writing.run_all()
+        await run_loop()
+        assert harness.writer.is_full
+        assert (acked, harness.writing.jobs) == ([], [])
+        assert harness.writer.staged_bytes == 3 * (FRAME_HEADER_BYTES + 1)
+        harness.disk.capacity = 1 << 30
+        harness.housekeeping.run_all()
+        await harness.sync()
+        assert (acked, harness.writer.staged_bytes) == ([0, 1, 2], 0)
+
+    kinds = [header.type for _, _, header, _ in open_log(_run(body)).frames]
+    assert kinds == [FrameType.STORE] * 3 + [FrameType.CHECKPOINT]
+
+
+@pytest.mark.parametrize(
+    ("bytes_max", "groups"), [(1, [1, 2, 3]), (2 * (FRAME_HEADER_BYTES + 1), [1, 1, 2])]
+)
+def test_checkpoint_follows_all_staged_frames_if_they_need_several_groups(
+    monkeypatch: pytest.MonkeyPatch, bytes_max: int, groups: list[int]
+) -> None:
+    monkeypatch.setattr("perdure.cluster.log.group_commit.WAL_GROUP_BYTES_MAX", bytes_max)
+
+    async def body(harness: LogServerHarness) -> None:
+        for number in range(3):
+            harness.writer.stage(store(number, b"x"), None)
+        await run_loop()
+
+    *stores, last = (header for _, _, header, _ in open_log(_run(body)).frames)
+    assert [header.group_id for header in stores] == groups
+    assert (last.type, last.group_id) == (FrameType.CHECKPOINT, groups[-1])
+
+
+@pytest.mark.parametrize("is_inline", [False, True])
+def test_callbacks_run_in_order_once_the_group_is_on_disk(is_inline: bool) -> None:
+    async def body(harness: LogServerHarness) -> None:
+        copies: dict[str, SimDisk] = {}
+        if not is_inline:
+            harness.hold_syncs()
+
+        def copy_disk(name: str) -> None:
+            assert not harness.disk.is_dirty("wal")
+            copies[name] = harness.disk.copy()
+
+        harness.writer.after_sync(partial(copy_disk, "group"))
+        harness.writer.stage(store(0, b"x"), partial(copy_disk, "frame"))
+        await harness.sync()
+        assert list(copies) == ["frame", "group"]
+        assert open_log(copies["frame"]).bodies == [b"x"]
+
+    _run(body)
+
+
+def test_flush_without_frames_writes_nothing() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.writer.request_flush()
+        await harness.sync()
+
+    assert open_log(_run(body)).frames == []
+
+
+@pytest.mark.parametrize("sync_failure_at", [None, 0])
+def test_closed_writer_reports_nothing_and_starts_no_write(sync_failure_at: int | None) -> None:
+    async def body(harness: LogServerHarness) -> None:
+        acked: list[int] = []
+        harness.hold_syncs()
+        harness.writer.stage(store(0, b"x"), partial(acked.append, 0))
+        await run_loop()
+        harness.writer.close()
+        harness.disk.sync_failure_at = sync_failure_at
+        harness.writing.run_all()
+        harness.writer.stage(store(1, b"x"), partial(acked.append, 1))
+        await run_loop()
+        assert acked == harness.failures == harness.writing.jobs == []
+
+    _run(body)
+
+
+def test_writer_closed_by_a_callback_prepares_no_file() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.writer.stage(store(0, b"x"), harness.writer.close)
+        await run_loop()
+        assert harness.housekeeping.jobs == []
+
+    _run(body, has_spare=False)
+
+
+@pytest.mark.parametrize(("error", "reported"), [(OSError, LogFailed), (KeyError, KeyError)])
+def test_failed_housekeeping_stops_log(error: type[Exception], reported: type[Exception]) -> None:
+    def fail(is_dead: object) -> int:
+        raise error
+
+    async def body(harness: LogServerHarness) -> None:
+        harness.wal.recycle = fail
+        harness.writer.recycle(lambda segment, end: True)
+        harness.housekeeping.run_all()
+        assert [type(failure) for failure in harness.failures] == [reported]
+        harness.writer.stage(store(0, b"x"), None)
+        await harness.sync()
+
+    assert open_log(_run(body)).bodies == []
+
+
+def test_writer_is_stuck_only_while_a_write_is_overdue() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.hold_syncs()
+        await asyncio.sleep(5)
+        harness.writer.stage(store(0, b"x"), None)
+        await asyncio.sleep(1)
+        assert harness.writer.is_stuck(900)
+        assert not harness.writer.is_stuck(1100)
+        await harness.sync()
+        assert not harness.writer.is_stuck(900)
+
+    _run(body)
+
+
+def test_mark_waits_for_the_write_in_progress() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.hold_syncs()
+        harness.writer.stage(store(0, b"x"), None)
+        await harness.sync()
+        harness.writer.stage(store(1, b"x"), None)
+        for _ in range(2):
+            await asyncio.sleep(1.2 * WAL_MARK_IDLE_MS / 1000)
+            await harness.sync()
+
+    _, _, header, content = open_log(_run(body)).frames[-1]
+    assert (header.type, content) == (FrameType.MARK, (2).to_bytes(4, "little"))
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_records_that_share_a_group_with_a_mark_get_their_own_mark(position: int) -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.writer.stage(store(0, b"x"), None)
+        await run_loop()
+        frames = [store(1, b"x")]
+        frames.insert(position, harness.wal.mark_frame())
+        for frame in frames:
+            harness.writer.stage(frame, None)
+        await asyncio.sleep(2 * WAL_MARK_IDLE_MS / 1000)
+
+    _, _, header, content = open_log(_run(body)).frames[-1]
+    assert (header.type, content) == (FrameType.MARK, (2).to_bytes(4, "little"))
