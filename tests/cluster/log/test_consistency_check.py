@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
+from tests.cluster.log.log_server_harness import REF, records, segment_on
 from tests.cluster.simulated_nodes import NodeProcess, SimulatedNodes, simulate
 
 from perdure.cluster.log import consistency_check, log_server
@@ -15,10 +17,12 @@ from perdure.cluster.log.consistency_check import (
     Verifier,
     coverage,
     differing_blocks,
+    restrict_to_log,
 )
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.protocol.log_messages import Extent
-from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.log_types import Member, NodeId, Store
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 
 Body = Callable[[SimulatedNodes], Awaitable[None]]
 
@@ -162,3 +166,52 @@ def test_digest_pauses_between_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
         assert steps.count(None) >= 10  # 40 KB in chunks of 4 KB
 
     simulate(body)
+
+
+@pytest.mark.parametrize(
+    ("middles", "zones", "problems"),
+    [
+        pytest.param((b"x", b"x", None), (), set(), id="write quorum"),
+        pytest.param((b"x", b"x", b"y"), (), {"diverging"}, id="different"),
+        pytest.param((b"x", None, None), (), {"under_replicated"}, id="one copy"),
+        pytest.param((b"x", b"x", None), ("a", "a", "b"), {"under_replicated"}, id="one zone"),
+        pytest.param((None, None, None), (), {"under_replicated", "missing"}, id="no copy"),
+    ],
+)
+def test_damaged_record_is_reported_until_it_is_trimmed(
+    middles: tuple[bytes | None, ...], zones: tuple[str, ...], problems: set[str]
+) -> None:
+    """``middles`` has each replica's payload for the second of three records."""
+
+    async def body(world: SimulatedNodes) -> None:
+        for node, middle in zip(world.nodes, middles, strict=True):
+            for offset, payload in enumerate((b"x", middle, b"x")):
+                if payload is not None:
+                    content = records(offset, offset + 1, payload=payload)
+                    store = Store(*REF.key, REF.epoch, REF.incarnation, offset, 3, content)
+                    node.running.server.store(store, lambda _: None)
+        await asyncio.sleep(0.01)
+        segment = SegmentMeta(0, 1, 4, 1, segment_on().writer, world.members(), 2, zones=zones)
+        meta, one = PartitionMeta(1, None, 1, (segment,)), world.nodes[0].running
+        verifier = Verifier(one.server, one.fabric)
+        (report,) = await verifier.verify(0, meta)
+        for name in ("missing", "under_replicated", "diverging"):
+            assert getattr(report, name) == ((LsnRange(2, 3),) if name in problems else ())
+        assert report.is_sound == (not problems)
+        assert restrict_to_log(report, replace(meta, trim_lsn=2)) == report
+        assert restrict_to_log(report, replace(meta, trim_lsn=3)).is_sound
+        assert restrict_to_log(report, replace(meta, chain=())) is None
+        assert (await verifier.verify(0, replace(meta, trim_lsn=3)))[0].is_sound
+
+    simulate(body)
+
+
+def test_closed_segment_is_checked_up_to_its_tail_in_the_chain() -> None:
+    async def body(world: SimulatedNodes) -> None:
+        one = await _written(world, b"1")
+        meta = decode_meta(await world.metadata.get(partition_key(0)))
+        meta = replace(meta, chain=(replace(meta.chain[0], tail_lsn=4),))
+        (report,) = await Verifier(one.server).verify(0, meta)
+        assert report.missing == (LsnRange(2, 4),)
+
+    simulate(body, nodes=1, replication=1)

@@ -3,11 +3,23 @@
 import asyncio
 from typing import Any
 
+import pytest
+from msgspec.structs import replace
+from tests.cluster.log.log_server_harness import (
+    ME,
+    THREE,
+    TWO,
+    ManualTransport,
+    run_loop,
+    segment_on,
+)
 from tests.cluster.simulated_nodes import NodeProcess, SimulatedNodes, simulate
+from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.log.replication_sender import REPLICATION_ROUND_MS
-from perdure.cluster.log.writer_checks import PROBE_TIMEOUT_MS
-from perdure.cluster.protocol.log_messages import ConfirmWriter
+from perdure.cluster.log.writer_checks import PROBE_TIMEOUT_MS, WriterChecks
+from perdure.cluster.protocol.log_messages import ConfirmWriter, WriterConfirmed
+from perdure.core.errors import Unreachable
 
 
 class _Questions:
@@ -91,3 +103,62 @@ def test_replaced_writer_is_refused_although_a_question_is_on_its_way() -> None:
         assert answers[1] is False
 
     simulate(body)
+
+
+YES, NO = WriterConfirmed((True,)), WriterConfirmed((False,))
+
+
+@pytest.mark.parametrize(
+    ("is_local_open", "responses", "is_confirmed"),
+    [
+        (True, (YES, NO), True),
+        (True, (NO, YES), True),
+        (True, (NO, Unreachable("down")), False),
+        (False, (YES, YES), True),
+        (False, (YES, NO), False),
+    ],
+)
+def test_check_is_decided_once_by_a_write_quorum(
+    is_local_open: bool, responses: tuple[object, ...], is_confirmed: bool
+) -> None:
+    async def main(loop: SimLoop) -> None:
+        transport, results = ManualTransport(), []
+        WriterChecks(transport).add(
+            segment_on(ME, TWO, THREE), lambda: is_local_open, results.append
+        )
+        await run_loop()
+        for member, response in zip((TWO, THREE), responses, strict=True):
+            transport.respond(member, response)
+        assert results == [is_confirmed]
+
+    run(1, main)
+
+
+def test_read_is_not_confirmed_by_a_request_that_was_sent_before_it() -> None:
+    async def main(loop: SimLoop) -> None:
+        transport, results = ManualTransport(), []
+        checks = WriterChecks(transport)
+        for _ in range(2):
+            checks.add(segment_on(ME, TWO), lambda: True, results.append)
+            await run_loop()
+        transport.respond(TWO, YES)
+        assert results == [True]
+        transport.respond(TWO, NO)
+        assert results == [True, False]
+
+    run(1, main)
+
+
+def test_segments_in_one_request_are_confirmed_separately() -> None:
+    async def main(loop: SimLoop) -> None:
+        transport, results = ManualTransport(), []
+        checks = WriterChecks(transport)
+        for partition in range(2):
+            checks.add(
+                replace(segment_on(ME, TWO), partition=partition), lambda: True, results.append
+            )
+        await run_loop()
+        transport.respond(TWO, WriterConfirmed((False, True)))
+        assert results == [False, True]
+
+    run(1, main)
