@@ -1,4 +1,4 @@
-"""Agents of pydantic-ai and ADK that stream, call parallel tools, and run a step for each event.
+"""Agents that stream, call parallel tools, and run a step for each event.
 
 To record a release's journals, run this file with that release's Python, in its checkout:
 
@@ -15,6 +15,11 @@ from google.adk.agents import LlmAgent, RunConfig
 from google.adk.agents.run_config import StreamingMode
 from google.adk.models import BaseLlm, LlmResponse
 from google.genai import types
+from langchain.agents import create_agent
+from langchain_core.language_models import BaseChatModel
+from langchain_core.messages import AIMessage
+from langchain_core.outputs import ChatGeneration, ChatResult
+from langchain_core.tools import tool
 from pydantic_ai import Agent
 from pydantic_ai.exceptions import ModelEmptyResponseError, ModelHTTPError
 from pydantic_ai.models.fallback import FallbackModel
@@ -24,6 +29,7 @@ from tests.sdk.saga_program import finish
 from tests.sdk.simulated_server import SimulatedServer
 
 from perdure import StepFailed, step
+from perdure.ai import langgraph
 from perdure.ai.google_adk import DurableModel, DurableRunner, StateSessions
 from perdure.ai.pydantic_ai import Durable
 
@@ -70,6 +76,27 @@ class Clerk(BaseLlm):
         yield LlmResponse(content=types.ModelContent(calls if is_first else "all done"))
 
 
+class Porter(BaseChatModel):
+    @property
+    def _llm_type(self):
+        return "porter"
+
+    def bind_tools(self, tools, **_):
+        return self.bind(tools=[each.name for each in tools])
+
+    def _generate(self, messages, stop=None, run_manager=None, **_):
+        calls = [{"name": "carry", "args": {"bag": bag}, "id": bag} for bag in ("red", "blue")]
+        reply = AIMessage("", tool_calls=calls) if len(messages) == 1 else AIMessage("all done")
+        return ChatResult(generations=[ChatGeneration(message=reply)])
+
+
+@tool
+async def carry(bag: str) -> str:
+    """Carries a bag to the room."""
+    return await note(bag)
+
+
+porter = create_agent(langgraph.DurableModel(model=Porter()), [carry])
 desk = Agent(
     FunctionModel(stream_function=stream), name="desk", tools=[book, stay], capabilities=[Durable()]
 )
@@ -106,7 +133,18 @@ async def with_google_adk() -> str:
     return await note(event.content.parts[0].text)
 
 
-HANDLERS = {"pydantic-ai": with_pydantic_ai, "google-adk": with_google_adk}
+@make
+async def with_langgraph() -> str:
+    async for state in porter.astream({"messages": ["Hello"]}, stream_mode="values"):
+        text = await note(state["messages"][-1].content)
+    return text
+
+
+HANDLERS = {
+    "langgraph": with_langgraph,
+    "pydantic-ai": with_pydantic_ai,
+    "google-adk": with_google_adk,
+}
 
 if __name__ == "__main__":
     journals = {}

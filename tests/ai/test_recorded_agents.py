@@ -1,4 +1,4 @@
-"""Agents of pydantic-ai and ADK continue from the journals of an earlier release."""
+"""Agents continue from the journals of earlier releases."""
 
 import asyncio
 import lzma
@@ -13,11 +13,17 @@ from tests.sdk.simulated_server import SimulatedServer
 from perdure.proto import service_pb2 as pb
 
 
+def _journals():
+    for path in sorted(Path(__file__).parent.glob("agents-*.msgpack.xz")):
+        content = lzma.decompress(path.read_bytes())
+        journals = msgspec.msgpack.decode(content, type=dict[str, list[tuple[int, bytes]]])
+        for framework, journal in journals.items():
+            yield pytest.param(framework, journal, id=f"{path.name}-{framework}")
+
+
 @pytest.mark.filterwarnings(r"ignore:\[EXPERIMENTAL\]")
-@pytest.mark.parametrize("framework", HANDLERS)
-def test_agent_continues_from_every_point(framework):
-    recorded = lzma.decompress(Path(__file__).with_name("agents-0.8.0.msgpack.xz").read_bytes())
-    journal = msgspec.msgpack.decode(recorded, type=dict[str, list[tuple[int, bytes]]])[framework]
+@pytest.mark.parametrize(("framework", "journal"), list(_journals()))
+def test_agent_continues_from_every_point(framework, journal):
     for length in range(1, len(journal) + 1):
         server = SimulatedServer(HANDLERS[framework].run, length, cut=0, close=0)
         server.restore(journal[:length])

@@ -28,7 +28,11 @@ _UNATTENDED = (
     program.incomplete,
     program.continuing_on_error,
     program.continued,
+    program.with_equal_timers,
+    program.with_reserved_step_name,
+    program.cancelled_explicitly,
 )
+_OBJECT_HANDLERS = {"rerun": program.Cart.order, "key_prefix": program.Flight.assign}
 
 
 async def finish(folder: Path, ids: dict[str, str]) -> dict[str, dict]:
@@ -37,7 +41,7 @@ async def finish(folder: Path, ids: dict[str, str]) -> dict[str, dict]:
     program.effects.clear()
     async with Embedded(folder, *program.SERVICES) as engine:
         for name, id in ids.items():
-            handler = program.Cart.order if name == "rerun" else getattr(program, name)
+            handler = _OBJECT_HANDLERS.get(name) or getattr(program, name)
             run = engine.invocation(handler, id)
             await run.signal("upgraded", True)
             outcome = await _read_outcome(run)
@@ -70,6 +74,11 @@ async def _fill(folder: Path) -> dict[str, str]:
         for handler in _UNATTENDED:
             ids[handler.name] = (await engine.send(handler)).id
             await _wait_for_step("wait")
+
+        ids["with_defaults"] = (await engine.send(program.with_defaults, {})).id
+        await _wait_for_step("wait")
+        ids["key_prefix"] = (await engine.send(program.Flight("LH1").assign)).id
+        await _wait_for_step("wait")
 
         for handler in (program.cancelled, program.cancelled_while_retrying):
             run = await engine.send(handler)

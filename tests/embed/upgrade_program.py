@@ -5,6 +5,8 @@ The journals in ``data`` were recorded with this code, so add handlers instead o
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass, field
+from uuid import uuid4
 
 from perdure import (
     Object,
@@ -15,6 +17,7 @@ from perdure import (
     continue_as_new,
     current_step,
     handler,
+    mapping,
     signal,
     state,
     step,
@@ -37,6 +40,7 @@ def _perform(action: str) -> None:
 
 perform = step(name="perform")(_perform)
 perform_at_most_once = step(name="perform_at_most_once", at_most_once=True)(_perform)
+perform_as_sdk = step(name="saga scope")(_perform)  # the SDK also uses this name
 perform_sync = sync.step(name="perform_sync")(_perform)
 
 
@@ -174,6 +178,70 @@ async def guarded() -> None:
     await perform("insure" if is_insured else "confirm")
 
 
+@dataclass
+class Ticket:
+    number: str = field(default_factory=lambda: uuid4().hex)
+
+
+@trips.handler
+async def with_defaults(ticket: Ticket) -> str:
+    await wait_for_upgrade()
+    return ticket.number
+
+
+@trips.handler
+async def with_equal_timers() -> list[str]:
+    loop, reminders = asyncio.get_running_loop(), []
+    for _ in range(2):
+        loop.call_later(0.01, reminders.append, "check in")
+    await asyncio.sleep(0.1)
+    await wait_for_upgrade()
+    return reminders
+
+
+@trips.handler
+async def with_reserved_step_name() -> None:
+    await perform_as_sdk("board")
+    await wait_for_upgrade()
+
+
+def _on_timeout(task: asyncio.Task) -> None:  # asyncio has a function with the same name
+    task.cancel()
+
+
+@trips.handler
+async def cancelled_explicitly() -> None:
+    is_compensating = asyncio.Event()
+
+    async def refund() -> None:
+        is_compensating.set()
+        await wait_for_upgrade()
+        await perform("refund")
+
+    async def order() -> None:
+        async with Saga() as saga:
+            saga.undo(refund)
+            await perform("fail")
+
+    task = asyncio.create_task(order())
+    await is_compensating.wait()
+    _on_timeout(task)
+    await asyncio.gather(task, return_exceptions=True)
+
+
+class Flight(Object, elsewhere=True, lazy_state=True):
+    gate = state("")
+    seats = mapping(str)
+
+    @handler
+    async def assign(self) -> list[str]:
+        self.gate = "B7"
+        self.seats["12A"] = "Ada"
+        taken = await self.seats.keys()
+        await wait_for_upgrade()
+        return taken
+
+
 class Cart(Object, elsewhere=True, lazy_state=True):
     items = state(factory=list[str])
     orders = state(0)
@@ -187,4 +255,4 @@ class Cart(Object, elsewhere=True, lazy_state=True):
         return self.items, self.orders
 
 
-SERVICES = (trips, sync_trips, Cart)
+SERVICES = (trips, sync_trips, Cart, Flight)

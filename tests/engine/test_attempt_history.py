@@ -6,8 +6,9 @@ from tests.engine.engine_harness import harness_at
 from perdure.core.limits import RECORDED_ATTEMPTS_MAX
 from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES
 from perdure.engine.commands.commands import Purge, PurgeJournal
-from perdure.engine.commands.effects import RecordAttempt
+from perdure.engine.commands.effects import RecordAttempt, RecordRetry
 from perdure.engine.tables.attempt_history import AttemptOutcome, EndedAttempt
+from perdure.proto.step_reports import HANDLER
 
 
 def failed(number: int, stacktrace: str = "") -> RecordAttempt:
@@ -33,6 +34,15 @@ def test_repeated_stack_trace_is_stored_once() -> None:
     ((_, history),) = table.scan(id)
     assert "".join(attempt.stacktrace for attempt in history.attempts) == "abc"
     assert "".join(map(history.stacktrace_at, range(RECORDED_ATTEMPTS_MAX))) == "abbbbbbccc"
+
+
+def test_attempt_keeps_the_time_of_its_first_retry() -> None:
+    harness = harness_at(ATTEMPT_HISTORIES)
+    id, table = harness.invoke(), harness.partitions[0].store.attempt_histories
+    attempt = RecordAttempt(HANDLER, "", failed(1).attempt)
+    harness.effects(id, attempt, RecordRetry(5), RecordRetry(9))
+    ((_, history),) = table.scan(id)
+    assert history.latest.retried_at_ms == 5
 
 
 def test_history_is_deleted_with_the_journal() -> None:

@@ -7,12 +7,21 @@ from tests.engine.shared_pool_calls import check_empty, finish, settle
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import QueueChanged, StartAttempt
-from perdure.engine.commands.apply_version import HOST_QUEUES, HOST_WAITS, VERSIONS
-from perdure.engine.commands.commands import Cancel, Kill, Move, Pause, RaiseApplyVersion, Resume
-from perdure.engine.commands.effects import AwaitHost, BindHost, RejoinPools, Yield
+from perdure.engine.commands.apply_version import HOST_QUEUES, HOST_WAITS, SERVICE_PAUSES, VERSIONS
+from perdure.engine.commands.commands import (
+    AdoptRules,
+    Cancel,
+    Kill,
+    Move,
+    Pause,
+    RaiseApplyVersion,
+    Resume,
+)
+from perdure.engine.commands.effects import AwaitHost, BindHost, LeavePools, RejoinPools, Yield
 from perdure.engine.invocations.host_queues import is_in_pooled_queue
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.invoked_index import CANCELLED_QUEUE
+from perdure.engine.tables.ruleset import ServicePause, pause_key
 
 RELEASE = AwaitHost(releases_slots=True)
 
@@ -44,6 +53,17 @@ def test_slot_is_released_and_acquired_again(flow: FlowControl) -> None:
     assert is_in_pooled_queue(harness.partitions[0].store, bound)
     finish(harness, bound)
     check_empty(harness)
+
+
+def test_paused_service_releases_its_slot_in_the_same_way(flow: FlowControl) -> None:
+    harness, paused, other = fill_pool(flow, SERVICE_PAUSES)
+    pause = (pause_key(SERVICE.service), ServicePause(harness.now_ms))
+    for partition in harness.partitions:
+        harness.propose(AdoptRules(partition.store.ruleset.version + 1, (pause,), ()), partition)
+    harness.effects(paused, LeavePools())
+    settle(harness)
+    harness.effects(paused, RejoinPools(0, 0))
+    assert (harness.status(paused), harness.status(other)) == ("queued", "invoked")
 
 
 def test_interrupted_invocation_keeps_its_slot(flow: FlowControl) -> None:

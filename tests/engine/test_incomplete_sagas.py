@@ -11,7 +11,7 @@ from perdure.core.limits import SAGA_REPORTS_BYTES_MAX
 from perdure.engine.commands.actions import SagaFlagged
 from perdure.engine.commands.apply_version import SAGA_FLAGS, VERSIONS
 from perdure.engine.commands.commands import RaiseApplyVersion
-from perdure.engine.commands.effects import Append
+from perdure.engine.commands.effects import Append, NoteSaga
 from perdure.engine.tables.invocations import saga_flag_of
 from perdure.proto import runs
 from perdure.sdk.protocol import commands
@@ -39,6 +39,15 @@ def test_flag_outlasts_its_run_and_expires_with_the_invocation() -> None:
     harness.advance(2 * e.DAY_MS)
     assert harness.row(id) is None
     harness.check()
+
+
+@pytest.mark.parametrize("has_saga", [False, True])
+def test_abandoned_invocation_is_flagged_if_its_handler_has_opened_a_saga(has_saga: bool) -> None:
+    harness = upgraded()
+    id = harness.invoke()
+    harness.effects(id, *[NoteSaga()] * has_saga, e.run(1, "charge"))
+    harness.fail(id, 500, "out of attempts")
+    assert (reports_of(harness, id) is not None) == has_saga
 
 
 def test_unretained_invocation_leaves_the_index() -> None:

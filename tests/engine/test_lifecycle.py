@@ -1,7 +1,7 @@
 """Requests of operators in each status of an invocation, and their effects."""
 
 import pytest
-from tests.engine.engine_harness import EngineHarness, invoked, tree, upgraded
+from tests.engine.engine_harness import EngineHarness, any_of, invoked, tree, upgraded
 from tests.engine.entries import (
     OTHER,
     call,
@@ -31,7 +31,7 @@ from perdure.engine.commands.actions import (
     StartAttempt,
 )
 from perdure.engine.commands.commands import Cancel, Kill, Pause, Purge, PurgeJournal, Resume
-from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt, Yield
+from perdure.engine.commands.effects import AttemptFailed, Fail, NoteWait, PauseAttempt, Yield
 from perdure.engine.tables.futures import Combinator
 from perdure.engine.tables.invocations import Failure, Invoked, Paused, Success, split_target_key
 from perdure.engine.tables.journal import AttemptFailure, EventKind
@@ -305,6 +305,13 @@ def test_pause_records_the_wait_until_the_next_suspension() -> None:
     assert harness.started(invocation).progress.last_wait == wait
     harness.suspend(invocation, "packed")
     assert harness.started(invocation).progress.last_wait is None
+
+
+def test_wait_is_recorded_without_ending_the_attempt() -> None:
+    harness = upgraded()
+    harness.effects(invocation := harness.invoke(), NoteWait(any_of("approved"), 0))
+    assert harness.started(invocation).progress.last_wait.awaiting.names == ("approved",)
+    assert harness.status(invocation) == "invoked"
 
 
 def test_failed_attempt_completes_requested_pause() -> None:

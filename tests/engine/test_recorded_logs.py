@@ -7,12 +7,15 @@ it: docs/contributing.md explains how to change what ``apply`` does.
 import subprocess
 import sys
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from tests.engine.engine_harness import Logged
 from tests.engine.recorded_logs import RECORDINGS, apply_again, read
 from tools.repository import ROOT
 
+from perdure.engine.commands.commands import Effects, decode_command
+from perdure.engine.commands.effects import Effect
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.table_digest import normalize_row
@@ -48,10 +51,13 @@ def test_log_of_earlier_release_gives_same_tables(recording: Path) -> None:
 
 
 @pytest.mark.slow
-def test_recording_covers_all_kinds_of_rows(tmp_path: Path) -> None:
+def test_recording_covers_all_kinds_of_rows_and_effects(tmp_path: Path) -> None:
     recording = tmp_path / "logs.msgpack.xz"
     command = [sys.executable, "-m", "tests.engine.log_recorder", recording]
     subprocess.run(command, cwd=ROOT, check=True)
     logs = read(recording)
     tables = {key[0] for log in logs for key, _ in (*log.rows, *(log.deleted or ()))}
     assert tables == {*TableId} - {TableId.META, TableId.INVOKED}
+    commands = (decode_command(payload) for log in logs for _, payload, _ in log.records)
+    batches = (command.effects for command in commands if isinstance(command, Effects))
+    assert {type(effect) for batch in batches for effect in batch} == {*get_args(Effect)}

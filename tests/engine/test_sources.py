@@ -2,16 +2,17 @@
 
 import msgspec
 import pytest
-from tests.engine.entries import output
+from tests.engine.entries import SERVICE, output
 from tests.engine.subscription_harness import ID, KEY, PART, SUBSCRIPTION, Subscribed
 
 from perdure.engine.commands.actions import OperatorResult, SubscriptionsChanged
 from perdure.engine.commands.apply_version import SOURCES
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import AdoptRules, DataLoss, Ingest, ReleaseParked
-from perdure.engine.tables.ruleset import Subscription, subscription_key
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Subscription, subscription_key
 from perdure.engine.tables.sources import (
     ParkedRecord,
+    handler_part,
     source_partition_key,
 )
 
@@ -51,6 +52,16 @@ def test_records_for_another_version_change_nothing(changed: Subscription | None
     assert not harness.ingest(b"1", b"2", harness.call(1))
     assert harness.status(harness.id(1)) == "free"
     harness.check()
+
+
+def test_subscription_to_a_whole_table_counts_calls_by_handler() -> None:
+    harness = Subscribed()
+    whole = msgspec.structs.replace(SUBSCRIPTION, sink=ALL_HANDLERS, predecessors=("sub_0",))
+    harness.subscribe(whole)
+    assert harness.ingest(b"", b"2", harness.call(1, era=0), harness.call(2))
+    key = source_partition_key(ID, handler_part(PART, SERVICE.handler_name()))
+    counts = harness.home.store.sources.get(key)
+    assert (counts.record_count, counts.open_count, harness.part.open_count) == (2, 1, 0)
 
 
 def test_removed_subscription_leaves_nothing() -> None:

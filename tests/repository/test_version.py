@@ -56,4 +56,5 @@ def test_earlier_releases_have_upgrade_data() -> None:
 def test_upgrades_are_tested_from_the_previous_release() -> None:
     assert _releases()[1] == PREVIOUS_RELEASE
     assert (ROOT / f"tests/embed/data/{PREVIOUS_RELEASE}.tar.xz").exists()
-    assert (ROOT / f"tests/sdk/runtime/sagas-{PREVIOUS_RELEASE}.msgpack.xz").exists()
+    for journals in ("sdk/runtime/sagas", "sdk/runtime/faults", "ai/agents"):
+        assert (ROOT / f"tests/{journals}-{PREVIOUS_RELEASE}.msgpack.xz").exists()

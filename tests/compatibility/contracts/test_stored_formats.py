@@ -1,4 +1,4 @@
-"""Row blocks, generations, pins and increments stay compatible with their first releases.
+"""Row blocks, backups and outbox rows stay compatible with their first releases.
 
 This applies to writing as well as reading, because an upgrade can be rolled back, and the nodes of
 a cluster share a snapshot destination while they run different releases.
@@ -25,11 +25,16 @@ from perdure.node.snapshots.increment_format import (
     encode_increment,
     parse_increment_key,
 )
+from perdure.node.snapshots.ownership import CLAIM_KEY, ChainClaim
 from perdure.node.snapshots.pins import read_pins
 from perdure.node.snapshots.restore import verify_set
 from perdure.node.snapshots.snapshot_files import read_owner
+from perdure.node.snapshots.snapshot_format import encode
+from perdure.proto.outbox import SendOptions, encode_headers
 from perdure.storage.kv_store import read_rows
 from perdure.storage.object_store import DirectoryStore
+
+_UPGRADE_DATA = Path(__file__).parents[2] / "system/process/data"
 
 
 @pytest.fixture(scope="module")
@@ -95,8 +100,21 @@ def test_documents_keep_their_released_names_and_fields(released: Path, current:
     _assert_extends(_documents(current), _documents(released))
 
 
-def test_increments_are_read_and_written_in_the_released_format(tmp_path: Path) -> None:
-    extract(Path(__file__).parents[2] / "system/process/data/0.8.0.tar.xz", tmp_path, "chain")
+def test_claim_of_a_chain_keeps_its_released_name_and_fields(tmp_path: Path) -> None:
+    extract(_UPGRADE_DATA / "0.9.0.tar.xz", tmp_path, "chain")
+    released = (tmp_path / "chain" / CLAIM_KEY).read_bytes()
+    claim = msgspec.json.decode(released, type=ChainClaim)
+    _assert_extends(
+        json.loads(encode(ChainClaim(fingerprint=claim.fingerprint, chain=claim.chain))),
+        json.loads(released),
+    )
+
+
+@pytest.mark.parametrize("release", ["0.8.0", "0.9.0"])
+def test_increments_are_read_and_written_in_the_released_format(
+    tmp_path: Path, release: str
+) -> None:
+    extract(_UPGRADE_DATA / f"{release}.tar.xz", tmp_path, "chain")
     folder = tmp_path / "chain"
     fingerprint = read_owner(DirectoryStore(folder)).fingerprint
     increments = []
@@ -107,6 +125,15 @@ def test_increments_are_read_and_written_in_the_released_format(tmp_path: Path) 
         increments.append(increment)
     assert any(each.registers for each in increments)
     assert any(record.origin for each in increments for record in each.records)
+
+
+def test_outbox_options_are_read_and_written_in_the_released_format() -> None:
+    released = (
+        '{"sent_at_ms":1000,"delay_ms":60,"idempotency_key":"k","scope":"acme","limit_key":"mail",'
+        '"is_base64":true,"declaration":"d","sender":"inv_1","needs_0_9":1e999}'
+    )
+    options = msgspec.json.decode(released, type=SendOptions)
+    assert encode_headers({}, options) == f'{{"x-perdure-send":{released}}}'
 
 
 def _unpack(content: bytes):
