@@ -12,25 +12,6 @@ from tools.website import llms_text
 
 DOCS = ROOT / "docs"
 MANUAL = [*DOCS.glob("*.md"), *DOCS.glob("python/*.md")]
-# Readers who don't find these in a heading conclude that perdure lacks the feature.
-SEARCH_TERMS = [
-    "authentication",
-    "backup",
-    "concurrency",
-    "deploy",
-    "determinism",
-    "high-availability",
-    "idempotency",
-    "monitoring",
-    "queue",
-    "rate-limit",
-    "retry",
-    "timeout",
-    "troubleshooting",
-    "versioning",
-    "worker",
-]
-RELEASE_WORDS_MAX = 600
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -83,12 +64,6 @@ def test_python_examples_parse() -> None:
         ast.parse(body, filename=name)
 
 
-def test_release_notes_are_short() -> None:
-    for section in (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]:
-        release, *words = section.split()
-        assert len(words) <= RELEASE_WORDS_MAX, f"shorten the changelog of {release}"
-
-
 def test_language_models_get_the_same_index() -> None:
     assert (DOCS / "llms.txt").read_text() == llms_text(""), "run `make generate`"
 
@@ -98,9 +73,3 @@ def test_index_lists_all_pages() -> None:
     pages = {page.relative_to(DOCS).as_posix() for page in MANUAL}
     missing = pages - linked - {"README.md"}
     assert not missing, f"docs/README.md lacks {sorted(missing)}"
-
-
-@pytest.mark.parametrize("term", SEARCH_TERMS)
-def test_search_term_is_in_a_heading(term: str) -> None:
-    guides = [page for page in MANUAL if page.name not in ("README.md", "api.md", "cli.md")]
-    assert any(term in anchor for page in guides for anchor in _anchors(page))

@@ -10,6 +10,8 @@ _HEADROOM_PERCENT = 5
 # Every feature adds code, and a tight ceiling would only push imports into functions.
 _IMPORT_HEADROOM_PERCENT = 15
 _WITHOUT_HEADROOM = ("syncs", "rows")
+# A ceiling on the worker's imports would fail whichever change to the SDK happened to reach it.
+_ONLY_REPORTED = ("worker_perdure_bytecode", "worker_other_bytecode")
 
 
 class BudgetFile:
@@ -26,6 +28,14 @@ class BudgetFile:
             return None
         return f"the budgets are for {expected}, and {actual} has different counts"
 
+    def report(self, section: str, measured: Mapping[str, int]) -> str:
+        """Formats measurements like the file, with each change from the baseline in a comment."""
+        lines = [f"[{section}]"]
+        for name, value in measured.items():
+            baseline = self._sections.get(section, {}).get(name, value)
+            lines.append(f"{name} = {value}  # {value / baseline - 1:+.1%}")
+        return "\n".join(lines)
+
     def violations(self, section: str, measured: Mapping[str, int]) -> list[str]:
         """Describes each measurement that exceeds its ceiling or has no baseline."""
         baselines = self._sections.get(section, {})
@@ -33,6 +43,8 @@ class BudgetFile:
         for name, value in measured.items():
             if name not in baselines:
                 messages.append(f"{section}.{name} is {value}, and has no baseline")
+            elif name in _ONLY_REPORTED:
+                continue
             elif value > (ceiling := _ceiling(name, baselines[name])):
                 messages.append(f"{section}.{name} is {value}, above its ceiling of {ceiling}")
         return messages

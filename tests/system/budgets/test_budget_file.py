@@ -12,6 +12,7 @@ system = "linux-x86_64"
 
 [call]
 server_instructions = 1000
+server_perdure_bytecode = 2000
 worker_perdure_bytecode = 2000
 log_bytes = 510
 syncs = 40
@@ -30,7 +31,7 @@ def budgets(tmp_path: Path) -> BudgetFile:
     ("name", "ceiling"),
     [
         ("server_instructions", 1050),
-        ("worker_perdure_bytecode", 2300),
+        ("server_perdure_bytecode", 2300),
         ("log_bytes", 535),
         ("syncs", 40),
         ("rows", 100),
@@ -42,6 +43,12 @@ def test_only_values_above_the_ceiling_fail(budgets: BudgetFile, name: str, ceil
     (message,) = budgets.violations("call", {name: ceiling + 1})
     assert f"call.{name}" in message
     assert str(ceiling) in message
+
+
+def test_imports_of_the_worker_are_reported_without_failing(budgets: BudgetFile) -> None:
+    measured = {"worker_perdure_bytecode": 3000}
+    assert not budgets.violations("call", measured)
+    assert "worker_perdure_bytecode = 3000  # +50.0%" in budgets.report("call", measured)
 
 
 def test_measurement_without_a_baseline_fails(budgets: BudgetFile) -> None:

@@ -89,8 +89,8 @@ def test_probe_counts_work_that_makes_no_calls(monkeypatch: pytest.MonkeyPatch) 
 
 
 def _check(section: str, costs: Costs) -> None:
-    print(f"\n[{section}]", *(f"{name} = {value}" for name, value in costs.items()), sep="\n")
     assert all(costs.values()), f"the probe has missed something: {costs}"
+    print(f"\n{_BUDGETS.report(section, costs)}")
     if violations := _BUDGETS.violations(section, costs):
         pytest.fail("\n".join([*violations, "See tests/system/budgets/README.md."]), pytrace=False)
 
