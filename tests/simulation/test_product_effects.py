@@ -6,8 +6,6 @@ from tests.simulation.harness.product.effects import tree as t
 from tests.simulation.harness.product.effects.simulation import simulate
 from tests.simulation.harness.product.scenario import Action
 
-pytestmark = pytest.mark.slow
-
 BROKEN = t.Step(failure="broken")
 BUG = t.Check(20, t.Step(1, "broken"))
 HOTEL = t.Saga(21, (t.Book(22), t.Sleep(23, 6)))

@@ -99,6 +99,7 @@ def test_corrected_clock_is_right_again() -> None:
     assert wrong(clocks) == []
 
 
+@pytest.mark.smoke
 @given(st.lists(st.integers(-(10**9), 10**9), min_size=1, max_size=9))
 def test_some_node_has_the_right_time(clocks_ms: list[int]) -> None:
     clocks = compare(*clocks_ms)

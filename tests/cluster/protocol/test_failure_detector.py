@@ -324,6 +324,7 @@ def test_latest_report_is_kept_until_restart() -> None:
     assert detector.replica_report(_writer(2, 2), 3) is None
 
 
+@pytest.mark.smoke
 @given(st.lists(st.tuples(st.integers(2, 3), st.integers(0, 3), st.integers(0, 9)), max_size=30))
 def test_generations_and_counts_only_grow(beats: list[tuple[int, int, int]]) -> None:
     detector = _detector()

@@ -139,6 +139,7 @@ def test_proofs_cannot_be_replayed_or_reflected() -> None:
         back.accept_welcome(welcome)
 
 
+@pytest.mark.smoke
 @given(frame=st.binary(max_size=200))
 def test_garbage_is_rejected(frame: bytes) -> None:
     listening = Handshake(CLUSTER, NodeSide(B).admission(), nonce=b"n" * 32)

@@ -634,6 +634,7 @@ def test_stalled_candidate_steps_down_without_pausing() -> None:
     assert harness.wait(0) == [StepDown(1, "cut off")]
 
 
+@pytest.mark.smoke
 @settings(max_examples=300)
 @given(st.integers(0, 2**32), st.integers(1, 80))
 def test_leadership_always_follows_announcement(seed: int, steps: int) -> None:

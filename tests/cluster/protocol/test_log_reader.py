@@ -187,6 +187,7 @@ def test_records_with_wrong_lsn_or_epoch_are_rejected() -> None:
         core.on_records(step, _chunk(0, [1], epoch=3))
 
 
+@pytest.mark.smoke
 @given(
     st.lists(st.integers(0, 4), min_size=1, max_size=4),
     st.lists(st.sets(st.integers(1, 20)), min_size=3, max_size=3),

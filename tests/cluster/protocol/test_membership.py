@@ -418,6 +418,7 @@ def test_undrain_does_not_hide_a_lost_disk() -> None:
 _EDITS = ("drain", "undrain", "advance", "lost", "resume", "serve", "remove", "start", "wipe")
 
 
+@pytest.mark.smoke
 @given(st.lists(st.tuples(st.sampled_from(_EDITS), st.integers(1, 3)), max_size=60))
 def test_random_edits_keep_states_valid(edits: list[tuple[str, int]]) -> None:
     nodes = {NodeId(n): _node(f"n{n}", storage_uuid=f"{n:032x}") for n in (1, 2, 3)}

@@ -155,6 +155,7 @@ def test_invalid_enum_and_missing_choice_are_bad_messages() -> None:
         assert isinstance(decode_alone(kind, content), BadMessage)
 
 
+@pytest.mark.smoke
 @given(frame=st.binary(max_size=300))
 def test_garbage_is_rejected_or_decoded(frame: bytes) -> None:
     try:

@@ -100,6 +100,7 @@ def test_previous_members_are_kept_unless_overloaded() -> None:
     assert 4 not in _nodes(_choose(0, NodeId(1), candidates, _ids(4, 6), 2))
 
 
+@pytest.mark.smoke
 @given(
     st.integers(1, 12), st.integers(1, 4), st.integers(1, 3), st.integers(0, 99), st.integers(1, 12)
 )

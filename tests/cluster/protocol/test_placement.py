@@ -89,6 +89,7 @@ def test_surplus_replicas_are_removed() -> None:
     assert set(sets[1]) >= {1}
 
 
+@pytest.mark.smoke
 @given(
     st.dictionaries(st.integers(0, 20), st.lists(st.integers(1, 9), max_size=4), max_size=16),
     st.lists(st.sampled_from("abc"), min_size=1, max_size=9),
@@ -114,6 +115,7 @@ def test_no_single_replica_move_improves_balance(
     assert place_replicas(sets, candidates, copies) == sets
 
 
+@pytest.mark.smoke
 @given(st.integers(1, 8), st.integers(0, 30), st.integers(1, 4), st.integers(1, 8))
 def test_replicas_are_even_without_zones(
     nodes: int, partitions: int, copies: int, then: int
@@ -131,6 +133,7 @@ def _squares(leaders: Mapping[int, NodeId]) -> int:
     return sum(count * count for count in Counter(leaders.values()).values())
 
 
+@pytest.mark.smoke
 @settings(max_examples=200)
 @given(
     st.lists(st.sets(st.integers(1, 4), max_size=3), max_size=6),

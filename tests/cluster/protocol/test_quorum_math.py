@@ -110,6 +110,7 @@ def test_commits_repairs_and_confirmations_follow_the_rule(seed: int) -> None:
     assert confirmations.is_confirmed == rule.is_write_quorum(others) != confirmations.is_refuted
 
 
+@pytest.mark.smoke
 @given(st.lists(st.integers(0, 20), max_size=7), st.integers(1, 7))
 def test_committed_tail_is_on_r_replicas(tails: list[int], replication: int) -> None:
     expected = 0
@@ -119,6 +120,7 @@ def test_committed_tail_is_on_r_replicas(tails: list[int], replication: int) -> 
     assert committed_tail(tails, replication) == expected
 
 
+@pytest.mark.smoke
 @given(st.integers(0, 10), st.sets(st.integers(0, 20)))
 def test_recovered_tail_is_first_missing_offset(kgt: int, held: set[int]) -> None:
     tail = recovered_tail(kgt, held)

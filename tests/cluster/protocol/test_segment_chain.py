@@ -98,6 +98,7 @@ def test_trim_drops_segments_completely_below() -> None:
         assert trimmed.trim_lsn == trim, below
 
 
+@pytest.mark.smoke
 @given(st.lists(st.tuples(st.integers(0, 50), st.integers(0, 80)), max_size=12))
 def test_chain_only_grows(steps: list[tuple[int, int]]) -> None:
     meta = segment_chain.empty()

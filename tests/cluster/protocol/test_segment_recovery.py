@@ -158,6 +158,7 @@ class _Node:
     kgt: int = 0
 
 
+@pytest.mark.smoke
 @given(
     st.sampled_from([(1, 1), (2, 2), (3, 2), (3, 3), (4, 3), (5, 3)]),
     st.integers(0, 12),

@@ -202,6 +202,7 @@ KNOWN = st.builds(
 )
 
 
+@pytest.mark.smoke
 @given(mode=st.sampled_from(DurabilityMode), known=KNOWN)
 def test_trimmed_records_are_available_elsewhere(mode: DurabilityMode, known: Durability) -> None:
     floor = trim_floor(TrimPolicy(mode=mode), known)
@@ -219,6 +220,7 @@ def test_trimmed_records_are_available_elsewhere(mode: DurabilityMode, known: Du
     assert mode is not NONE
 
 
+@pytest.mark.smoke
 @given(known=KNOWN, copies=st.integers(1, 4))
 def test_records_trimmed_without_snapshots_are_in_enough_tables(
     known: Durability, copies: int
@@ -231,6 +233,7 @@ def test_records_trimmed_without_snapshots_are_in_enough_tables(
             assert all(floor <= item.durable_lsn for item in known.replicas if item.dead_ms is None)
 
 
+@pytest.mark.smoke
 @given(mode=st.sampled_from(DurabilityMode), known=KNOWN)
 def test_safer_modes_trim_less(mode: DurabilityMode, known: Durability) -> None:
     floors = {each: trim_floor(TrimPolicy(mode=each), known) for each in DurabilityMode}
@@ -238,6 +241,7 @@ def test_safer_modes_trim_less(mode: DurabilityMode, known: Durability) -> None:
     assert floors[BOTH] <= floors[REPLICAS]
 
 
+@pytest.mark.smoke
 @given(
     mode=st.sampled_from(DurabilityMode),
     steps=st.lists(st.tuples(st.integers(0, 40), KNOWN), max_size=30),
@@ -268,6 +272,7 @@ def test_trim_point_only_grows_after_delay(
 # --- Zones and hosts ----------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 @given(
     st.sampled_from(DurabilityMode),
     st.none() | st.integers(0, 100),

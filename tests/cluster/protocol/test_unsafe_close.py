@@ -135,6 +135,7 @@ def _sealed(member: Member, kgt: int, held: set[int]) -> SealOk:
 _HELD = st.sets(st.integers(0, 12), max_size=8)
 
 
+@pytest.mark.smoke
 @given(st.lists(st.tuples(st.integers(0, 6), _HELD), min_size=1, max_size=2), st.integers(0, 12))
 def test_unsafe_tail_keeps_all_records_without_gap(
     replies: list[tuple[int, set[int]]], tail_min: int

@@ -159,6 +159,7 @@ def test_node_that_cannot_vote_is_not_chosen_again_until_it_restarts() -> None:
     assert cluster.run() == [{1, 3, 4}]
 
 
+@pytest.mark.smoke
 @given(
     st.lists(st.sampled_from(["a1", "a2", "a3", "b1", "b2", "c1", "-1"]), min_size=5, max_size=9),
     st.sampled_from([1, 3, 5]),

@@ -65,6 +65,7 @@ def _pairs(names: Iterable[str]) -> int:
 # --- Replica sets -------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 @given(_SETS, _PLACES, st.integers(1, 5), _ZONES)
 def test_no_other_replica_set_is_spread_better(
     current: ReplicaSets, places: list[tuple[str, str]], copies: int, preferred: list[str]
@@ -86,6 +87,7 @@ def test_no_other_replica_set_is_spread_better(
         assert used >= set([zone for zone in preferred if zone in zones][:size])
 
 
+@pytest.mark.smoke
 @given(
     _SETS, _PLACES, st.integers(1, 4), _ZONES, st.lists(st.integers(0, 4), min_size=8), st.data()
 )
