@@ -98,7 +98,7 @@ check: lint install  ## Run `make lint`, the type checker, and the layout, style
 
 # Leaves out `ai`, whose frameworks take seconds to import.
 quick: install  ## Run the unit tests without the slow ones (PACKAGE=engine for one package).
-	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) golden))
+	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) compatibility/golden))
 
 # tests/support/suites.py divides the tests among check, test, test-all and test-ui.
 test: PROCESSES := 3
