@@ -1,7 +1,7 @@
 """One chaos run: the cluster of deploy/compose.yaml in namespaces, under load, with one kind of
 fault.
 
-The clients and their checks are those of the crash tests (``tests/system/process/driver.py``).
+The clients and their checks come from the crash tests (``tests/system/process/driver.py``).
 Others use numbers, streams and invocations, and their history must be linearizable. Requests go
 through a load balancer to the published ports of the nodes, from outside their network.
 

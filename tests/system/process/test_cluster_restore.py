@@ -76,8 +76,8 @@ async def restore(
         await request(run.cluster.nodes[0].admin_port, "GET", "/perdure/cluster")
     ).json()
     for node in run.cluster.nodes:
-        # Each node copies its own replicas. The last node may get some only later.
-        await node.wait_logged("source=snapshot")
+        # If the store is slow to respond, a node copies the tables from its peers instead.
+        await node.wait_logged("partition.tables.copied")
     await replace_first_disk(run)
     await check_kept(run, acknowledged, known)
     for node in run.cluster.nodes:
@@ -120,5 +120,6 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
             assert {row["generation"] for row in after["sets"]} == {1, 2}
             logs = [node.log_path.read_text() for node in cluster.nodes]
             assert sum(text.count("cluster.restored") for text in logs) == 1
+            assert any("source=snapshot" in text for text in logs)
         finally:
             run.close()
