@@ -471,3 +471,16 @@ def test_records_that_share_a_group_with_a_mark_get_their_own_mark(position: int
 
     _, _, header, content = open_log(_run(body)).frames[-1]
     assert (header.type, content) == (FrameType.MARK, (2).to_bytes(4, "little"))
+
+
+def test_failed_writer_does_not_touch_a_full_disk_again() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        harness.disk.capacity -= harness.disk.free_bytes()
+        harness.writer.ensure_spare()
+        harness.housekeeping.run_all()
+        assert harness.writer.is_full
+        harness.writer._is_failed = True  # as after a failed sync, which leaves the timer running
+        await asyncio.sleep(2 * DISK_FULL_RETRY_MS / 1000)
+        assert harness.housekeeping.jobs == []
+
+    _run(body, has_spare=False)

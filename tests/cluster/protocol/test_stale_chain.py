@@ -193,3 +193,12 @@ def test_new_segment_avoids_the_indices_that_a_lost_disk_may_have(
     lost: list[Member], index: int
 ) -> None:
     assert stale_chain.finish(_copy(1, 5, 9), [_seen(_ref(0))], lost).chain[-1].index == index
+
+
+def test_open_segment_is_recovered_only_from_the_witnesses_that_have_it() -> None:
+    assert stale_chain.complete(_copy(1), [_seen(_ref(0))], {}, [ONE]).chain[-1].nodeset == (
+        TWO,
+        ONE,
+    )
+    seen = [_seen(_ref(0), closed=5)]
+    assert stale_chain.complete(_copy(1, 6), seen, {}, [ONE]).chain[-1].nodeset == (ONE,)
