@@ -14,13 +14,15 @@ GROUP := $(VENV)/.group
 # Tests start many servers, so always cache bytecode, and keep the cache in .venv.
 unexport PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX := $(CURDIR)/$(VENV)/pycache
+LONG_PARTS := $(addprefix long-,cluster backup simulation sdk interfaces conformance deploy)
 SEEDS ?= 2000
 KILLS ?= 200
 ROUNDS ?= 3
 # The number of pytest workers. Each takes a whole module, because a module's tests may share servers.
 PROCESSES := 2
 PYTEST_OPTIONS = --quiet --numprocesses $(PROCESSES) --dist loadfile --no-loadscope-reorder
-PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
+TIMINGS = --durations=25 --junitxml=build/timings/$@.xml
+PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS) $(TIMINGS)
 # For targets whose duration the caller chooses.
 PYTEST_UNLIMITED = $(BIN)/python -m pytest --timeout 0 -s
 
@@ -91,7 +93,6 @@ lint: $(GROUP)-lint  ## Run the linter, and check the formatting and the imports
 
 check: lint install  ## Run `make lint`, the type checker, and the layout, style and documentation checks.
 	$(BIN)/mypy
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(BIN)/mypy --config-file tests/mypy_windows.ini
 	$(BIN)/mypy --config-file tests/mypy_tutorial.ini
 	$(PYTEST) --suite check
@@ -100,28 +101,47 @@ check: lint install  ## Run `make lint`, the type checker, and the layout, style
 quick: install  ## Run the unit tests without the slow ones (PACKAGE=engine for one package).
 	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) compatibility/golden))
 
-# tests/support/suites.py divides the tests among check, test, test-all and test-ui.
+# tests/support/suites.py divides the tests among check, test, test-all, test-ui and the long parts.
 test: PROCESSES := 3
 test: $(GROUP)-test  ## Run the fast tests and the smoke tests: kill -9, a cluster, the README.
 	$(PYTEST) --suite test
 
 # Slow tests spend much of their time waiting, so they get more workers than cores.
-test-all test-slow test-variants: PROCESSES := 4
-test-all: install  ## Run the tests that `make test` leaves out: slow tests, official SDKs, agents, PostgreSQL, more seeds (QUICK=1 omits test-slow and test-variants).
-	$(PYTEST) $(if $(QUICK),-m 'not long') --suite test-all
+test-all $(filter-out long-simulation,$(LONG_PARTS)): PROCESSES := 4
+test-all: install  ## Run the slower tests that every commit needs: official SDKs, agents, PostgreSQL, essential procedures.
+	$(PYTEST) --suite $@
+
+long: $(LONG_PARTS)  ## Run all long parts, which takes about two hours.
+
+long-cluster: install  ## Run the long tests of procedures on real processes.
+	$(PYTEST) --suite $@
+
+long-backup: install  ## Run the long tests of restores, splits and upgrades.
+	$(PYTEST) --suite $@
+
+long-simulation: install  ## Run more seeds of each simulation, and check that it notices broken rules.
+	$(PYTEST) --suite $@
+
+long-sdk: test-pythons  ## Run `make test-pythons`, and the long tests of the SDK, agents and databases.
+	$(PYTEST) --suite $@
+
+long-interfaces: test-ui  ## Run `make test-ui`, and the long tests of the admin API and the command line.
+	$(PYTEST) --suite $@
+
+long-conformance: install  ## Test all other SDKs, and the remaining transports and protocol versions.
+	$(MAKE) sdks QUICK=1
+	$(PYTEST) --suite $@
+
+long-deploy: compose  ## Run `make compose`, the type checker for macOS, and the long tests of the server, Helm and wheels.
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(PYTEST) --suite $@
 
 test-newest:  ## Run `make test check test-all` with the newest versions of all libraries, in build/newest (TARGETS=test).
 	rm -rf build/newest
 	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
 
-test-slow: install  ## Run the `long` tests of test-all, except for conformance: cluster procedures, Kafka, mutations.
-	$(PYTEST) -m long --ignore tests/compatibility/conformance --suite test-all
-
-test-variants: install  ## Run the `long` conformance tests of test-all: other transports and protocol versions.
-	$(PYTEST) -m long tests/compatibility/conformance --suite test-all
-
-test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python, and the saga tests on the image's (PYTHONS="3.12 3.13" for others, TESTS=).
-	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(PYTEST_OPTIONS) $(TESTS)
+test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python, and the saga tests on the image's (PYTHONS="3.12 3.13" for others, QUICK=1, TESTS=).
+	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(if $(QUICK),--quick) $(PYTEST_OPTIONS) $(TESTS)
 
 sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed (LANG=go for one, QUICK=1 for streaming only).
 	LANG=C.UTF-8 $(BIN)/python -m tests.compatibility.conformance.sdk_builds \
@@ -141,8 +161,8 @@ proto: generate
 ui-vendor: install  ## Update the vendored libraries of the web UI.
 	$(BIN)/python -m tools.ui_vendoring
 
-test-ui: install $(GROUP)-ui  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui.
-	$(BIN)/python -m pytest --quiet --suite test-ui
+test-ui: install $(GROUP)-ui  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui (QUICK=1 only opens each page).
+	$(BIN)/python -m pytest --quiet $(TIMINGS) --suite test-ui $(if $(QUICK),tests/system/ui/test_pages.py)
 
 test-kafka: install  ## Test subscriptions against a real Kafka broker, if Java 17 and Maven are installed.
 	$(BIN)/python -m pytest --quiet tests/integrations/kafka
@@ -177,6 +197,9 @@ chaos: install $(GROUP)-chaos  ## Inject network, process, disk and zone faults 
 chaos-workers: install  ## Run long steps while workers and nodes fail; needs root (FAULT= SECONDS= SEED=).
 	$(BIN)/python -m tests.system.chaos.workers $(addprefix --fault ,$(FAULT)) \
 		$(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
+
+compose-recipe: install  ## Run the README's Docker Compose commands.
+	$(BIN)/python -m tests.system.containers recipe $(if $(KEEP),--keep)
 
 compose: install  ## Test deploy/compose.yaml under load: crashes, an upgrade, a restore (COMPOSE=podman-compose for Podman).
 	$(BIN)/python -m tests.system.containers compose $(if $(COMPOSE),--compose '$(COMPOSE)') \

@@ -12,7 +12,8 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
-from tests.support import isolation, skips
+from tests.support import fixture_warnings, isolation, skips
+from tests.support.costs import Costs
 from tests.support.parallel import ParallelWorker
 from tests.support.suites import Suite, SuiteSelection
 from tools.ci import is_ci
@@ -76,6 +77,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if worker := getattr(config, "workerinput", None):
         number = int(worker["workerid"].removeprefix("gw"))
         config.pluginmanager.register(ParallelWorker(number, worker["workercount"]))
+    config.pluginmanager.register(Costs(worker["workercount"] if worker else 1))
+    config.pluginmanager.register(fixture_warnings)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,6 +2,8 @@
 
 By default, these are the oldest and the newest version among the classifiers in pyproject.toml.
 The container image's version runs only the tests that depend most on asyncio's internals.
+``--quick`` runs the fast tests of the SDK and of sagas, on the newest version only.
+
 An interpreter on PATH is preferred. Otherwise, micromamba installs one from conda-forge.
 """
 
@@ -16,6 +18,7 @@ from pathlib import Path
 from tools.ci import is_ci
 from tools.environments import install
 from tools.repository import ROOT
+from tools.timings import timing_options
 
 _FOLDERS = ("tests/sdk", "tests/embed", "tests/integrations/frameworks")
 _SAGA_TESTS = (
@@ -28,6 +31,7 @@ _SAGA_TESTS = (
     "tests/sdk/runtime/test_saga_scopes.py",
     "tests/sdk/runtime/test_waiting.py",
 )
+_QUICK_TESTS = ("tests/sdk", "tests/embed/test_sagas.py")
 # The type checkers are configured for a fixed version, whichever interpreter runs them.
 _IGNORED = "tests/sdk/test_typing.py"
 _ENVIRONMENTS = ROOT / ".venv" / "pythons"
@@ -83,7 +87,7 @@ def _interpreter_of(command: str, version: str) -> str | None:
 def _run(version: str, paths: tuple[str, ...], options: list[str]) -> tuple[bool, str]:
     """Tests one version. Returns whether the outcome is acceptable, and a summary."""
     if version == f"{sys.version_info.major}.{sys.version_info.minor}":
-        return True, "covered by `make test` and `make test-all`"
+        return True, "covered by the other targets"
     try:
         interpreter = find_interpreter(version)
     except UnavailableError as error:
@@ -95,7 +99,8 @@ def _run(version: str, paths: tuple[str, ...], options: list[str]) -> tuple[bool
     except subprocess.CalledProcessError:
         return False, "FAILED: the dependencies could not be installed"
     has_paths = any(Path(option.partition("::")[0]).exists() for option in options)
-    command = [str(python), "-m", "pytest", "-m", "not long", "--ignore", _IGNORED, *options]
+    command = [str(python), "-m", "pytest", "--ignore", _IGNORED]
+    command += [*timing_options(f"test-pythons-{version}"), *options]
     passed = subprocess.run([*command, *(() if has_paths else paths)], check=False).returncode == 0
     return passed, "passed" if passed else "FAILED"
 
@@ -106,9 +111,13 @@ def main() -> int:
         description=__doc__, epilog="Other options go to pytest.", allow_abbrev=False
     )
     parser.add_argument("--versions", nargs="+", metavar="VERSION")
+    parser.add_argument("--quick", action="store_true")
     arguments, pytest_options = parser.parse_known_args()
     os.chdir(ROOT)
     tests = dict.fromkeys(arguments.versions, _FOLDERS) if arguments.versions else default_tests()
+    if arguments.quick:
+        tests = dict.fromkeys(arguments.versions or [*tests][-1:], _QUICK_TESTS)
+        pytest_options += ["--suite", "test"]
     results = {version: _run(version, paths, pytest_options) for version, paths in tests.items()}
     for version, (_, summary) in results.items():
         print(f"Python {version}: {summary}")

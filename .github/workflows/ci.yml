@@ -23,7 +23,21 @@ jobs:
       fail-fast: false
       matrix:
         stage:
-          [lint, test, check, test-ui, test-pythons, sdks, compose, test-all, test-slow, test-variants]
+          - lint
+          - test
+          - check
+          - test-ui
+          - test-pythons
+          - sdks
+          - compose-recipe
+          - test-all
+          - long-cluster
+          - long-backup
+          - long-simulation
+          - long-sdk
+          - long-interfaces
+          - long-conformance
+          - long-deploy
     steps:
       - uses: actions/checkout@v5
         with:

@@ -123,10 +123,14 @@ def _summarizing_warnings(item: pytest.Item) -> Iterator[None]:
         yield
     finally:
         log.removeFilter(collect)
-        for text in reports.values():
-            path, line = str(item.path), (item.location[1] or 0) + 1
-            warning = warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, path, line)
-            context = {"when": "runtest", "nodeid": item.nodeid, "location": None}
-            item.ihook.pytest_warning_recorded.call_historic(
-                kwargs={"warning_message": warning, **context}
-            )
+        _add_to_summary(item, list(reports.values()))
+
+
+def _add_to_summary(item: pytest.Item, texts: list[str]) -> None:
+    path, line = str(item.path), (item.location[1] or 0) + 1
+    context = {"when": "runtest", "nodeid": item.nodeid, "location": None}
+    for text in texts:
+        warning = warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, path, line)
+        item.ihook.pytest_warning_recorded.call_historic(
+            kwargs={"warning_message": warning, **context}
+        )

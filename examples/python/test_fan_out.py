@@ -6,7 +6,7 @@ from fan_out import count_words
 from perdure.testing import Durable
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_thousand_calls_wake_their_caller_once(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:

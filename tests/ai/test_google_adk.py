@@ -121,6 +121,7 @@ def test_conversation_is_kept(durable: Durable) -> None:
     assert durable.run(Chat("bob").say, "What happened?").result == "nothing"
 
 
+@pytest.mark.long
 def test_any_crash_gives_the_same_answer(durable: Durable) -> None:
     def agree(_: Run[str]) -> None:
         for question in questions:

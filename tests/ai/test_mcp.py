@@ -70,7 +70,7 @@ def http(program: list[str]) -> Iterator[MCPServer]:
     process.wait()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("transport", ["stdio", "http"])
 def test_replay_calls_no_tool_again(
     durable: Durable, transport: str, tmp_path: Path, request: pytest.FixtureRequest
@@ -136,10 +136,12 @@ def test_server_keeps_its_state_even_after_a_wrong_call(durable, caplog):
     assert "reconnected" not in caplog.text
 
 
+@pytest.mark.warns("was reconnected")
 def test_server_that_exits_is_restarted(durable):
     assert fill_basket(durable, {"item": "tea"}, {"item": "last straw"}) == ["tea", "last straw"]
 
 
+@pytest.mark.warns("was reconnected")
 def test_new_parameters_get_a_new_connection(durable):
     tokens = ({"TOKEN": f"{n}"} for n in count())
     outputs = fill_basket(durable, {"item": "tea"}, {"item": "milk"}, environment=tokens.__next__)

@@ -21,6 +21,7 @@ def _journals():
             yield pytest.param(framework, journal, id=f"{path.name}-{framework}")
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings(r"ignore:\[EXPERIMENTAL\]")
 @pytest.mark.parametrize(("framework", "journal"), list(_journals()))
 def test_agent_continues_from_every_point(framework, journal):

@@ -10,7 +10,7 @@ from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/python/spending.py"
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -237,6 +237,7 @@ def test_retries_are_shown_until_ctrl_c(node, terminal, perdure, tmp_path, name,
     assert "killed" in terminal.type(*attach[1].split()).err
 
 
+@pytest.mark.long
 def test_call_outlasts_a_crash_of_the_node(node, perdure, tmp_path):
     log = tmp_path / "stderr"
     with calling(node, log, "Order/crash/run") as process:

@@ -17,7 +17,7 @@ def test_existing_files_stay(tmp_path: Path, terminal: Terminal) -> None:
     assert skill.startswith("---\nname: perdure\ndescription: ")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_first_service_passes_its_tests(tmp_path: Path, terminal: Terminal) -> None:
     assert terminal.type("init", str(tmp_path)).code == 0
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]

@@ -53,7 +53,7 @@ def embedded() -> Embedded:
     return Embedded(None, App(stores, Clearance, inspection="open"), admin="127.0.0.1:0")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_commands_lead_to_a_straggler(
     embedded: Embedded, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -78,7 +78,7 @@ def test_commands_lead_to_a_straggler(
         assert "store = 110" in inspected and "store = 50" not in inspected
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_signal_under_another_name_is_traced_to_its_line(
     embedded: Embedded, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,7 +102,7 @@ def test_signal_under_another_name_is_traced_to_its_line(
         assert 'sync.running(id).signal("other", 1)' in str(in_thread.inspect())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_step_is_shown_in_full(
     embedded: Embedded, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

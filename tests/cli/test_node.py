@@ -522,6 +522,7 @@ def test_bad_state_edits_are_rejected(
 # --- Running a node -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_up_continues_after_restart(tmp_path: Path, terminal: Terminal) -> None:
     for generation in (1, 2):
         log = tmp_path / f"up-{generation}.log"

@@ -179,7 +179,7 @@ def test_first_step_works_as_it_is_printed(admin_url: str, option: str) -> None:
     assert f"register http://localhost:9080{option}\n" in welcome(ready)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_share_ports_with_tls(terminal: Terminal, tmp_path: Path) -> None:
     made = create(terminal, tmp_path / "tls")
     settings = {

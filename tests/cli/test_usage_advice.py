@@ -56,7 +56,7 @@ def test_up_with_a_missing_file_creates_no_data(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("engines", "starts"), [(1, 2), (2, 1)])
 def test_up_exits_until_a_program_has_loaded(tmp_path, engines, starts):
     (tmp_path / "shop.py").write_text("price = cost\n")

@@ -261,6 +261,12 @@ def test_sends_and_calls_selected_by_handler_are_retried(durable, way, filters):
     assert retry(durable, **filters).done == 1 and effects == ["card"]
 
 
+@pytest.mark.warns("compensation perform failed", way="workflow")
+@pytest.mark.warns("compensation perform failed", way="keyed")
+@pytest.mark.warns("compensation perform failed", way="debounced")
+@pytest.mark.warns("compensation perform failed", way="relay")
+@pytest.mark.warns("compensation perform failed", way="call")
+@pytest.mark.warns("compensation perform failed", way="step")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "way"),
@@ -282,11 +288,13 @@ def test_caller_is_retried_only_after_its_compensation(durable, caller, way):
         assert effects == ["charge", "refund", "charge", "ship"]
 
 
+@pytest.mark.warns("ended without a retry")
 def test_saga_that_a_caught_error_left_uncompensated_is_not_retried(durable):
     fail(durable, "stock", buy_and_convert_error)
     assert (codes(retry(durable).skips), effects) == ({"compensation_failed"}, ["charge"])
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.parametrize(
     ("way", "goes_on", "expected"),
     [
@@ -301,6 +309,7 @@ def test_other_compensations_run_exactly_once(durable, way, goes_on, expected):
     assert effects == expected.split()
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.parametrize("in_workflow", [False, True])
 @pytest.mark.parametrize("way", ["step", "call"])
 def test_handled_failure_is_still_compensated(durable, way, in_workflow):
@@ -316,6 +325,7 @@ def test_child_is_not_retried_if_its_caller_is_refused(durable, way):
     assert "caller_skipped" in codes(retry(durable).skips) and effects == ["flight", "unbook"]
 
 
+@pytest.mark.warns("compensation do failed")
 @pytest.mark.parametrize("way", ["workflow", "keyed", "relay_to_workflow"])
 def test_child_is_retried_after_its_callers_compensation(durable, way):
     fail(durable, "hotel unbook", travel, False, way)
@@ -333,6 +343,7 @@ def test_interrupted_compensation_does_not_prevent_a_retry(durable):
     assert retry(durable).done == 1
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_compensation_that_a_skipped_call_owes_is_reported(durable):
     fail(durable, "ship refund", try_order, "step", False)
     assert codes(retry(durable).warnings) == {"only_compensates"}
@@ -349,6 +360,7 @@ def cancel_without_refund(durable, caller, way):
     durable.advance(minutes=1)
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.slow
 @pytest.mark.parametrize("caller", [buy, order, Purchase("p").run])
 @pytest.mark.parametrize("way", ["step", "call", "keyed"])
@@ -361,6 +373,7 @@ def test_cancelled_order_is_refunded_but_not_placed_again(durable, caller, way):
     assert effects == ["charge", "refund"]
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.parametrize("way", ["step", "keyed"])
 def test_cancelled_order_is_placed_again_if_selected_by_id(durable, way):
     cancel_without_refund(durable, buy, way)
@@ -382,6 +395,7 @@ def test_missed_deadline_counts_as_a_cancellation(durable):
     assert retry(durable, include=["cancelled"]).done == 1
 
 
+@pytest.mark.warns("compensation do failed")
 def test_compensation_after_an_in_place_change_can_be_repeated_twice(durable):
     fail(durable, "refund", Log("k").refuse)
     broken.add("refund")
@@ -391,11 +405,13 @@ def test_compensation_after_an_in_place_change_can_be_repeated_twice(durable):
     assert effects[:2] == ["charge", "refund"]
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_dry_run_does_not_count_a_compensation_that_its_saga_repeats(durable):
     fail(durable, "ship refund", buy, "call")
     assert retry(durable, dry_run=True).done == retry(durable).done == 1
 
 
+@pytest.mark.warns("compensation call failed")
 def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeypatch):
     fail(durable, "ship refund", refund_all, 10)
     reads = []
@@ -409,6 +425,8 @@ def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeyp
     assert reads.count(max(reads)) <= 3
 
 
+@pytest.mark.warns("compensation perform failed", way="step")
+@pytest.mark.warns("compensation perform failed", way="call")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "way", "fails_twice"),
@@ -427,6 +445,7 @@ def test_old_compensation_does_not_undo_a_newer_run(durable, caller, way, fails_
     assert effects == ["charge", "charge", "ship"]
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.parametrize(("way", "compensation"), [("step", "do#last"), ("call", "call")])
 def test_rerun_is_refused_until_the_failed_compensation_has_run(durable, way, compensation):
     broken.update(("ship", "refund"))
@@ -440,6 +459,7 @@ def test_rerun_is_refused_until_the_failed_compensation_has_run(durable, way, co
     assert effects == ["charge", "refund", "charge", "ship"]
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_compensation_is_not_repeated_after_its_caller_is_purged(durable):
     fail(durable, "ship refund", buy, "call")
     retry(durable)
@@ -448,12 +468,14 @@ def test_compensation_is_not_repeated_after_its_caller_is_purged(durable):
     assert effects == ["charge", "refund", "charge", "ship"]
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_compensation_can_be_selected_without_its_caller(durable):
     fail(durable, "ship refund", buy, "call", True)
     retry(durable, handler="call")
     assert effects == ["charge", "refund", "release"]
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_slow_compensation_leaves_its_caller_to_the_next_retry(durable):
     fail(durable, "ship refund", buy, "slow")
     assert "compensating" in codes(retry(durable).skips) and effects == ["charge", "refund"]
@@ -468,6 +490,7 @@ def test_refusal_to_attach_to_undone_work_is_reported(durable, dry_run):
     assert "compensated" in failure.reason and effects == ["book", "unbook"]
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_dry_runs_change_nothing(durable):
     fail(durable, "ship refund", buy, "step")
     fail(durable, "card", tolerate, "call", "wait")
@@ -515,6 +538,7 @@ async def stay(hotel: str) -> None:
         await do("confirm")
 
 
+@pytest.mark.warns("compensation do failed")
 def test_caller_is_retried_after_an_earlier_batch_resumed_its_saga(durable, retry_in_pairs):
     for hotel in "abc":
         fail(durable, "book unbook", stay, hotel)
@@ -522,6 +546,7 @@ def test_caller_is_retried_after_an_earlier_batch_resumed_its_saga(durable, retr
     assert Counter(effects) == {"unbook": 3, "book": 3, "confirm": 3}
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_each_order_is_refunded_once_across_batches(durable, retry_in_pairs):
     for way in ("step", "call", "keyed"):
         fail(durable, "ship refund", order, way)

@@ -158,6 +158,7 @@ def test_succeeded_saga_is_repeated_only_on_request(durable, way):
     check_skipped(durable, "saga_succeeded")
 
 
+@pytest.mark.warns("compensation move failed")
 def test_failed_refund_prevents_a_retry_after_the_callee_continues_as_new(durable):
     start(durable, order, "renew", "stuck")
     assert retry(durable) == retry(durable, include="unverified") == ["compensation_failed"]
@@ -174,6 +175,7 @@ def test_recommended_rerun_keeps_the_succeeded_saga(durable):
     assert ledger == [1]
 
 
+@pytest.mark.warns("compensation move failed", ending="stuck")
 @pytest.mark.parametrize(
     ("way", "ending"),
     [
@@ -206,6 +208,7 @@ def test_saga_that_gave_up_or_is_still_open_is_unverified(durable, way, ending):
     check_skipped(durable, "unverified")
 
 
+@pytest.mark.warns("compensation move failed", ending="stuck")
 @pytest.mark.parametrize("verb", ["purge", "purge-journal"])
 @pytest.mark.parametrize(("way", "ending"), [("pay", "succeeds"), ("relay", "stuck")])
 def test_saga_without_a_journal_is_unverified(durable, verb, way, ending):

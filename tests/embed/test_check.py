@@ -84,7 +84,7 @@ def _check(program: Path, *options: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path / "data", shop, admin="127.0.0.1:0") as engine:
@@ -122,7 +122,7 @@ def test_server_is_asked_for_what_is_in_flight(tmp_path: Path) -> None:
             durable.replay(tmp_path / "journals")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_call_that_has_not_started_needs_a_readable_input(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(None, shop, admin="127.0.0.1:0") as engine:
@@ -141,7 +141,7 @@ def test_call_that_has_not_started_needs_a_readable_input(tmp_path: Path) -> Non
     asyncio.run(work())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_large_journals_do_not_stop_the_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

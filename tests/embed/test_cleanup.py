@@ -77,6 +77,7 @@ def test_cancellation_during_compensation_is_delivered_afterwards(durable, handl
     assert done == ["refund hotel", "refund flight"]
 
 
+@pytest.mark.warns("compensation refund was interrupted")
 @pytest.mark.parametrize("fails", [False, True])
 def test_second_explicit_cancellation_interrupts_a_compensation(durable, fails: bool) -> None:
     run = durable.start(book, fails)
@@ -97,6 +98,7 @@ def test_bulk_cancellation_spares_the_calls_of_a_cleanup(durable, fails: bool) -
     assert done == ["refund hotel", "refund flight"]
 
 
+@pytest.mark.warns("compensation refund was interrupted")
 def test_journal_without_a_shield_replays_as_it_was_recorded(durable, monkeypatch) -> None:
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(Cancellation, "raise_shield", lambda _: None)

@@ -252,6 +252,7 @@ def test_failing_step_runs_once_and_only_on_request(shop: Shop) -> None:
     assert f"shop.py({_line('in the step')})charge()" in after and "(Pdb) {'n': 2}" in after
 
 
+@pytest.mark.long
 def test_middleware_runs_on_request(shop: Shop) -> None:
     output = shop.debug("failing", "--run-step", MIDDLEWARE="1")
     assert "The step raised KeyError" in output and "EXITED" not in output
@@ -282,6 +283,7 @@ def test_parent_names_its_failing_child_and_lists_its_tasks(shop: Shop) -> None:
     assert f"perdure debug {child} shop.py" in output and "(Pdb) 7" in output
 
 
+@pytest.mark.long
 def test_divergence_is_reported_with_its_cause(shop: Shop) -> None:
     report = json.loads(shop.debug("diverging", "--json", RANDOM="1"))
     assert "JournalMismatch" in report["error"]
@@ -290,6 +292,7 @@ def test_divergence_is_reported_with_its_cause(shop: Shop) -> None:
     assert ['step "load"' in each for each in report["warnings"]] == [True]
 
 
+@pytest.mark.long
 def test_saved_tests_fail_until_the_bugs_are_fixed(shop: Shop) -> None:
     for name in ("buggy", "compensating", "diverging", "booking"):
         output = shop.debug(name, "--save-test", f"saved/test_{name}.py")

@@ -60,7 +60,7 @@ def _call(port: int, name: str) -> str:
     return wait_for(attempt, lambda found: isinstance(found, str))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_program_is_reloaded_after_a_change(tmp_path: Path) -> None:
     program, port = tmp_path / "texts.py", free_port()
     program.write_text("oops(")
@@ -101,7 +101,7 @@ Path(__file__).write_text(Path("next.txt").read_text())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_change_while_the_program_loads_is_noticed(tmp_path: Path) -> None:
     program, port = tmp_path / "texts.py", free_port()
     program.write_text(_PROGRAM.format(version=1, seconds=0) + _CHANGES_WHILE_IT_LOADS)
@@ -122,7 +122,7 @@ def test_change_while_the_program_loads_is_noticed(tmp_path: Path) -> None:
         watchdog.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("blocks", ["while True: pass", "re.match('(a+)+$', 'a' * 50 + 'b')"])
 def test_import_that_blocks_is_named_and_begins_anew(tmp_path: Path, blocks: str) -> None:
     program, port = tmp_path / "texts.py", free_port()
@@ -142,7 +142,7 @@ def test_import_that_blocks_is_named_and_begins_anew(tmp_path: Path, blocks: str
         watchdog.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_callers_wait_while_the_program_is_replaced(tmp_path: Path) -> None:
     program, port = tmp_path / "texts.py", free_port()
     program.write_text(_PROGRAM.format(version=1, seconds=0))
@@ -239,14 +239,14 @@ assert os.wait()[1] == 0
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_ctrl_c_while_a_process_starts_prints_nothing() -> None:
     command = [sys.executable, "-c", _START_AND_PRESS_CTRL_C]
     done = subprocess.run(command, capture_output=True, text=True, start_new_session=True)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_used_port_is_named_with_the_option_for_another(tmp_path: Path) -> None:
     (tmp_path / "texts.py").write_text(_PROGRAM.format(version=1, seconds=0))
     with socket.create_server(("127.0.0.1", 0)) as used:
@@ -291,7 +291,7 @@ def _wait_for_commands(admin_url: str, count: int) -> None:
     wait_for(describe, lambda found: found.get("command_count", 0) >= count)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_what_no_longer_fits_is_named(tmp_path: Path) -> None:
     program, port = tmp_path / "texts.py", free_port()
     program.write_text(_STEPS.format(first="one", second="two"))
@@ -339,7 +339,7 @@ def test_event_loop_is_idle_while_a_version_stops(monkeypatch: pytest.MonkeyPatc
         )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_debuggers_get_one_process(tmp_path: Path) -> None:
     (tmp_path / "texts.py").write_text(_PROGRAM.format(version=1, seconds=0))
     port = free_port()

@@ -125,7 +125,7 @@ def test_step_that_never_works_is_named(durable: Durable) -> None:
         _ = run.result
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_step_with_many_tries_has_them_all(durable: Durable) -> None:
     patient = step(send_mail.function, name="patient", retry=Retry(tries=150))
     mails = durable.stub(patient, fails=repeat(TimeoutError("no answer")))
@@ -196,7 +196,7 @@ def test_stub_may_deliver_a_webhook(durable: Durable) -> None:
     assert durable.run(ask).result is True
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_handler_that_sets_timers_for_ever_is_stuck(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,7 +59,7 @@ def test_unclear_selection_is_refused(durable: Durable, selection: dict[str, Any
         durable.client.erase(**selection)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_embedded_engine_scrubs_its_folder(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, Resident) as engine, asyncio.timeout(60):
@@ -72,7 +72,7 @@ def test_embedded_engine_scrubs_its_folder(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_restarted_engine_scrubs_without_an_admin_request(tmp_path: Path) -> None:
     async def work() -> None:
         async with Embedded(tmp_path, Resident) as engine:

@@ -204,7 +204,7 @@ def test_cancelled_handler_cleans_up(durable: Durable) -> None:
     assert outcomes == {"cancelled", "booked, 9 left"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_waiting_handler_is_cancelled_everywhere(durable: Durable) -> None:
     durable.serve(trips, Stock, Payment)
     bookings = durable.stub(book, "booked")
@@ -373,7 +373,7 @@ def test_mocked(durable):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_failure_reports_its_seed_and_likely_mistakes_in_parallel_runs(tmp_path: Path) -> None:
     (tmp_path / "test_naps.py").write_text(_TESTS)
     command = [sys.executable, "-m", "pytest", "-n2", "--durable-seed=17", "test_naps.py"]

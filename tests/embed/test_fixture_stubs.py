@@ -205,7 +205,7 @@ def test_stub_of_a_handler_that_is_not_served_is_rejected(durable):
         durable.stub(late)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["step", "resource"])
 def test_process_refuses_to_run_what_is_stubbed(durable, kind):
     durable.stub(database if kind == "resource" else Bank.refund, "stubbed")

@@ -47,7 +47,7 @@ payments = Service("Payments", elsewhere=True)
 async def pay(cents: int) -> int: ...
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_server_continues_what_a_killed_program_has_begun(tmp_path: Path) -> None:
     program = tmp_path / "payments.py"
     program.write_text(_PROGRAM)

@@ -217,6 +217,7 @@ def test_cancelled_handler_cleans_up(durable: Durable, open_guide: Open) -> None
     assert (raised.value.code, calls) == (409, ["reserve_seat", "release_seat"])
 
 
+@pytest.mark.warns("compensation cancel_hotel failed", failing=["book_hotel", "cancel_hotel"])
 @pytest.mark.parametrize(
     ("failing", "expected"),
     [
@@ -310,7 +311,7 @@ async def browse(app: fastapi.FastAPI) -> AsyncIterator[httpx.AsyncClient]:
         yield browser
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("example", ["lifespan=perdure.lifespan", "perdure.connected()"])
 async def test_web_process_runs_handlers(
     open_guide: Open, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, example: str

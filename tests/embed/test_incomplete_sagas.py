@@ -92,6 +92,8 @@ def start(durable, function, **options):
     return run
 
 
+@pytest.mark.warns("is incomplete")
+@pytest.mark.warns("still running when the handler ends", function=abandons_and_continues)
 @pytest.mark.parametrize(
     ("function", "advice"),
     [
@@ -122,6 +124,8 @@ def test_complete_saga_is_not_flagged(durable, function, count) -> None:
         durable.client.list(saga="any")
 
 
+@pytest.mark.warns("still running when the handler ends")
+@pytest.mark.warns("neither finished nor compensated")
 def test_flag_survives_a_kill(durable) -> None:
     run = start(durable, abandons_and_continues)
     assert durable.client.list(saga="incomplete").kill().done == 1
@@ -163,21 +167,6 @@ def test_reason_shows_that_no_cleanup_ran(durable, is_failing, has_saga) -> None
     assert len(refunds) == has_saga + (not is_failing)
 
 
-@pytest.fixture
-def expects_warning(request):
-    texts = []
-
-    class Recorder:
-        def pytest_warning_recorded(self, warning_message, nodeid) -> None:
-            if nodeid == request.node.nodeid:
-                texts.append(str(warning_message.message))
-
-    request.config.pluginmanager.register(recorder := Recorder())
-    yield
-    request.config.pluginmanager.unregister(recorder)
-    assert len(texts) == 1 and "skipped: slow_refund" in texts[0]
-
-
-@pytest.mark.filterwarnings("error")
-def test_fixture_warns_without_failing_the_test(expects_warning, durable) -> None:
+@pytest.mark.warns("skipped: slow_refund")
+def test_fixture_reports_the_skipped_compensation(durable) -> None:
     assert start(durable, catches).describe().status == "succeeded"

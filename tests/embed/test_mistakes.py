@@ -161,6 +161,7 @@ async def wait_in_each_way(card: str) -> None:
     await late
 
 
+@pytest.mark.warns("awaits it later")
 def test_missing_await_gives_a_warning_with_its_line(durable: Durable) -> None:
     durable.stub(charge, "payment")
     with pytest.warns(RuntimeWarning) as found:
@@ -216,6 +217,7 @@ def test_what_others_send_gives_a_warning_without_await(durable: Durable) -> Non
     assert "tests promise approved without `await`" in said
 
 
+@pytest.mark.warns("still running when the handler ends")
 def test_task_that_runs_when_the_handler_ends_gives_a_warning(durable: Durable) -> None:
     durable.stub(charge, "payment")
     with pytest.warns(RuntimeWarning) as found:

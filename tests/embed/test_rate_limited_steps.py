@@ -158,7 +158,7 @@ def test_retry_waits_for_a_hold_from_another_step(durable: Durable) -> None:
     assert run.has_ended
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "rate"), [(1, "6/1m"), (1, "1/1h"), (3, "1/1h")])
 def test_step_that_always_fails_is_reported_as_stuck(
     durable: Durable, count: int, rate: str

@@ -104,6 +104,7 @@ def test_succeeded_compensation_is_repeated_only_by_name(durable, name):
     assert effects.count(name) == 2
 
 
+@pytest.mark.warns("compensation refund failed")
 def test_failed_compensation_can_be_resumed_by_index(durable):
     refunds = durable.stub(refund, fails=[TerminalError("the bank is closed")])
     sale = start(durable, Till("t").reject)
@@ -111,6 +112,7 @@ def test_failed_compensation_can_be_resumed_by_index(durable):
     assert (effects, len(refunds.calls)) == (["charge", "pack"], 2)
 
 
+@pytest.mark.warns("compensation refund failed")
 def test_compensation_is_not_resumed_without_its_cancellation(durable):
     refunds = durable.stub(refund, fails=[TerminalError("the bank is closed")])
     held = start(durable, Till("t").hold)

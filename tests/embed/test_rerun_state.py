@@ -155,6 +155,7 @@ def test_task_beside_the_step_reads_the_current_value(durable):
     assert durable.run(Account("a").read).result == 502
 
 
+@pytest.mark.warns("compensation perform failed")
 @pytest.mark.parametrize(
     ("write", "refunds", "skips"),
     [
@@ -171,6 +172,7 @@ def test_bulk_retry_makes_or_reports_a_refund_despite_newer_state(durable, write
     assert durable.run(Account("a").read).result >= 500
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_saga_with_unused_lazy_state_can_be_resumed_twice(durable):
     fail(durable, Account("a").ship)
     broken.add("refund")
@@ -194,6 +196,7 @@ def test_paused_rerun_warns_that_cancelling_it_skips_compensations(durable):
     assert durable.run(Account("a").read).result == 500
 
 
+@pytest.mark.warns("compensation perform failed")
 def test_bulk_retry_says_why_a_saga_was_not_resumed(durable):
     fail(durable, Account("a").order, "always")
     durable.run(Account("a").deposit, 500)

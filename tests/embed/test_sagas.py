@@ -194,6 +194,7 @@ def test_cleanup_of_a_cancelled_task_is_not_cancelled_again(durable, start) -> N
     assert done == ["released", "undo"]
 
 
+@pytest.mark.warns("compensation later was interrupted", cancels=2)
 @pytest.mark.parametrize("join", [asyncio.gather, grouped])
 @pytest.mark.parametrize(("cancels", "expected"), [(1, ["flight", "hotel"]), (2, ["flight"])])
 def test_concurrent_sagas_survive_one_cancellation(durable, start, join, cancels, expected) -> None:
@@ -258,6 +259,7 @@ def test_compensation_can_use_timeouts_and_task_groups(start) -> None:
     assert done == ["undo"]
 
 
+@pytest.mark.warns("compensation later was interrupted")
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", [timed, asyncio.wait_for])
 @pytest.mark.parametrize("wrap", [lambda each: each, asyncio.gather, grouped])
@@ -269,6 +271,8 @@ def test_enclosing_timeout_interrupts_a_compensation(durable, start, limit, wrap
     assert done == []
 
 
+@pytest.mark.warns("still running when the handler ends", continues=True)
+@pytest.mark.warns("neither finished nor compensated", continues=True)
 @pytest.mark.parametrize("continues", [False, True])
 def test_open_sagas_compensate_unless_the_handler_continues(start, caplog, continues) -> None:
     async def main(is_last: bool = False) -> None:
@@ -288,6 +292,7 @@ def test_open_sagas_compensate_unless_the_handler_continues(start, caplog, conti
     assert ("neither finished nor compensated" in caplog.text) == continues
 
 
+@pytest.mark.warns("compensation note failed")
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("continues", [False, True])
 def test_failed_compensation_is_reported(durable, start, is_sync: bool, continues: bool) -> None:
@@ -334,6 +339,7 @@ async def ignore(coroutine) -> None:
     await asyncio.wait([asyncio.create_task(coroutine)])
 
 
+@pytest.mark.warns("ended without a retry")
 @pytest.mark.parametrize(
     ("work", "skipped"),
     [
@@ -359,6 +365,7 @@ def test_saga_is_reported_if_its_retryable_error_is_swallowed(start, caplog, wor
     assert run.describe().has_incomplete_saga
 
 
+@pytest.mark.warns("ended without a retry")
 def test_failure_lists_compensations_that_a_converted_error_skipped(durable, start) -> None:
     def main() -> None:
         try:
@@ -386,6 +393,7 @@ def test_saga_is_not_reported_if_its_error_is_retried(start, caplog) -> None:
     assert "is incomplete" not in caplog.text
 
 
+@pytest.mark.warns("compensation later failed")
 @pytest.mark.parametrize("fails_after", [0, 1_000])
 def test_cancellation_does_not_hide_a_failed_compensation(durable, start, fails_after) -> None:
     async def main() -> None:
@@ -414,6 +422,7 @@ def test_cancellation_reaches_the_sagas_of_a_handler_that_keeps_failing(durable,
     assert (run.describe().status, done) == ("cancelled", ["hotel"])
 
 
+@pytest.mark.warns("ended without a retry")
 def test_synchronous_saga_leaves_a_later_cancellation_to_the_open_one(durable, start) -> None:
     def stay(hotel: str, seconds: str) -> None:
         with sync.Saga() as saga:

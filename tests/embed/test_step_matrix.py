@@ -198,11 +198,13 @@ def cell(request, kind, tmp_path):
 # --- The behaviours -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_retry_gets_its_number_key_and_progress(cell):
     step = cell.step(retry=Retry(on=OSError, first=0.01))
     assert cell.run(step, fail_once) == "attempt 2, same key: True"
 
 
+@pytest.mark.long
 def test_retries_run_out(cell):
     with pytest.raises(TerminalError, match=r"failed 2 times: .*Declined: declined in attempt 2"):
         cell.run(cell.step(retry=Retry(on=Declined, tries=2, first=0.01)), decline)
@@ -257,6 +259,7 @@ def test_context_variable_is_propagated(cell):
         del propagated[tenant]
 
 
+@pytest.mark.long
 def test_span_continues_the_trace(cell, monkeypatch):
     monkeypatch.setattr(trace, "get_tracer", TracerProvider().get_tracer)
     step, traces = cell.step(), []
@@ -282,7 +285,7 @@ def test_cancellation_stops_the_step(cell):
         assert (cell.folder / "stopped").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_shutdown_uses_up_no_attempt(cell):
     service = cell.serve(cell.step(retry=Retry(tries=1)), block)
     with Embedded(cell.folder / "data", service) as engine:

@@ -31,7 +31,7 @@ async def remind_all(count: int) -> int:
     return len(await asyncio.gather(*(remind(3_600) for _ in range(count))))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_burst_finishes_although_its_invocations_sleep_again(durable: Durable) -> None:
     events.clear()
     assert durable.run(remind_all, COUNT).result == COUNT

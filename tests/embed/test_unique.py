@@ -182,6 +182,7 @@ def test_ingress_accepts_a_unique_key_as_a_target(durable: Durable) -> None:
         assert refused.value.code == code
 
 
+@pytest.mark.warns("its own invocation's key", following="acme")
 @pytest.mark.parametrize("is_bulk", [True, False])
 @pytest.mark.parametrize("following", ["acme", "other"])
 def test_step_is_warned_if_its_send_joins_its_own_invocation(durable, caplog, is_bulk, following):

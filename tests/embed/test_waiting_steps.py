@@ -176,7 +176,7 @@ def test_fixture_skips_any_finite_number_of_delays(durable):
         _ = durable.run(retry_for, None, 110).result
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_fixture_stops_retrying_an_endless_step_in_a_pool(durable):
     with pytest.raises(Stuck, match="step throttled has failed"):
         _ = durable.run(retry_in_pool).result

@@ -327,7 +327,7 @@ _KILLED_BEHIND_AN_UNCLE: list[Choice] = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(_STEPS, st.lists(st.integers(0, 7), min_size=1, max_size=9), st.integers(0, 1000))
 @example(_KILLED_BEHIND_AN_UNCLE, [0], 0)
 # Shrinking takes over a minute, so it is disabled. Add Phase.shrink to find a short history.

@@ -389,7 +389,7 @@ def play_with_upgrade(seed: int) -> None:
     history.finish()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "play", [play_and_replay, play_with_split, play_with_loss, play_with_upgrade]
 )

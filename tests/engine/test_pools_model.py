@@ -206,7 +206,7 @@ MUTANTS: dict[str, tuple[object, str, object]] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("rule", MUTANTS)
 def test_each_rule_is_needed(rule: str) -> None:
     place, name, mutant = MUTANTS[rule]

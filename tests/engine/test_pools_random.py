@@ -116,7 +116,7 @@ def test_short_history_is_sound(seed: int) -> None:
     _play(seed, 60)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("first", range(0, 60, 20))
 def test_long_histories_are_sound(first: int) -> None:
     for seed in range(first, first + 20):

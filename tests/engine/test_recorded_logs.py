@@ -23,6 +23,7 @@ from perdure.node.snapshots.table_digest import normalize_row
 _NEWEST = max(RECORDINGS, key=lambda path: [int(n) for n in path.name.split(".") if n.isdecimal()])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "recording",
     [
@@ -50,7 +51,7 @@ def test_log_of_earlier_release_gives_same_tables(recording: Path) -> None:
                 assert not differing, f"log {number}: {differing[:3]}"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_recording_covers_all_kinds_of_rows_and_effects(tmp_path: Path) -> None:
     recording = tmp_path / "logs.msgpack.xz"
     command = [sys.executable, "-m", "tests.engine.log_recorder", recording]

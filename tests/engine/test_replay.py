@@ -68,7 +68,7 @@ def test_replay_from_checkpoint_gives_same_tables(steps: list[Step], data: st.Da
     assert tail.tables() == original.tables()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(st.lists(st.tuples(st.lists(_STEP, max_size=12), _CHOICE), max_size=8), st.integers(1, 3))
 @settings(max_examples=60)
 def test_replay_with_further_runs_gives_same_tables(

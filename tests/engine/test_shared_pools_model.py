@@ -247,7 +247,7 @@ def _drain(walk: Walk, ids: list[InvocationId]) -> None:
         assert not [key for key, row in store.pools.scan(b"", 9) if is_pool(key) and row.usage]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("name", CASES)
 def test_all_states_are_sound(name: str) -> None:
     assert explore(name) > 50
@@ -288,7 +288,7 @@ MUTANTS: dict[str, tuple[object, str, object]] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("rule", MUTANTS)
 def test_each_rule_is_needed(rule: str) -> None:
     place, name, mutant = MUTANTS[rule]

@@ -100,7 +100,7 @@ def test_split_of_every_table() -> None:
     assert play(seed=1, count=2, factor=3) == {*TableId} - {TableId.INVOKED}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "factor"), [(1, 5), (3, 2), (8, 3)])
 def test_split_of_random_programs(count: int, factor: int) -> None:
     for seed in range(5):

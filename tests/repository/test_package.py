@@ -49,7 +49,7 @@ def _unpack(archive: Path) -> Path:
 
 
 # tests/system/wheel covers the fourth combination.
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("has_symlinks", "is_from_archive"), [(True, True), (False, True), (False, False)]
 )

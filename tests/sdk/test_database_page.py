@@ -10,7 +10,7 @@ import pytest
 PAGE = Path(__file__).parents[2] / "docs/python/databases.md"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_page_works_as_written(tmp_path: Path) -> None:
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     # "pruning" and "opener" are only excerpts.

@@ -74,7 +74,7 @@ class Counter(Workflow, elsewhere=True):
         self.total = 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("page", "tests"), [("from-temporal.md", 1), ("from-celery.md", 2)])
 def test_examples_pass(tmp_path, page, tests):
     blocks = re.findall(r"```python\n(.*?)```", (PAGES / page).read_text(), re.DOTALL)

@@ -28,14 +28,14 @@ def _run(*command: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_mypy_finds_the_mistakes() -> None:
     output = _run(str(_BIN / "mypy"), "--follow-imports=silent", str(_SAMPLES))
     found = re.findall(r"(\w+\.py):(\d+): error", output)
     assert {(name, int(line)) for name, line in found} == _marked_lines(), output
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pyright_finds_the_mistakes(tmp_path: Path) -> None:
     settings = {
         "include": [str(_SAMPLES)],

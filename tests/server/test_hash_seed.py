@@ -11,7 +11,7 @@ from tests.sdk.connected_processes import Server, connected
 from tests.server.supervised import supervised
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 PROGRAM = """
 import os

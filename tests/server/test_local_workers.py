@@ -30,6 +30,7 @@ def up(folder: Path, program: Path, *options: str) -> Iterator[Server]:
         running.kill()
 
 
+@pytest.mark.long
 def test_one_command_runs_server_and_handlers(tmp_path: Path) -> None:
     program = write_program(tmp_path)
     with up(tmp_path, program) as node:
@@ -51,6 +52,7 @@ def test_one_command_runs_server_and_handlers(tmp_path: Path) -> None:
     assert ledger(tmp_path) == ["7", "7 again"]
 
 
+@pytest.mark.long
 def test_a_program_that_cannot_be_imported_leaves_the_server_running(tmp_path: Path) -> None:
     program = tmp_path / "shop.py"
     program.write_text("import nothing_of_this_name\n")
@@ -63,6 +65,7 @@ def test_a_program_that_cannot_be_imported_leaves_the_server_running(tmp_path: P
         assert node.call("Shop/version") == "v1"
 
 
+@pytest.mark.long
 def test_calls_during_the_first_start_are_asked_to_repeat(tmp_path: Path) -> None:
     program = write_program(tmp_path)
     with up(tmp_path, program) as node, ThreadPoolExecutor(1) as thread:

@@ -53,6 +53,7 @@ def status_of(url: str) -> int:
         return error.code
 
 
+@pytest.mark.long
 @both
 def test_reload_interrupts_neither_steps_nor_callers(tmp_path: Path, command: str) -> None:
     finished = Event()
@@ -82,6 +83,7 @@ def test_reload_interrupts_neither_steps_nor_callers(tmp_path: Path, command: st
     assert ledger(tmp_path) == [str(old)]
 
 
+@pytest.mark.long
 @both
 def test_failed_reload_keeps_the_old_workers(tmp_path: Path, command: str) -> None:
     failures = {
@@ -102,6 +104,7 @@ def test_failed_reload_keeps_the_old_workers(tmp_path: Path, command: str) -> No
         wait_until_gone(old)
 
 
+@pytest.mark.long
 def test_base_installation_reloads_a_supervisor_by_directory_or_id(tmp_path: Path) -> None:
     base = ("-c", BASE_INSTALLATION)
     (elsewhere := tmp_path / "elsewhere").mkdir()
@@ -119,6 +122,7 @@ def test_node_without_a_program_has_nothing_to_reload(tmp_path: Path) -> None:
     assert done.returncode == 1 and "REQ0020" in done.stderr
 
 
+@pytest.mark.long
 def test_shutdown_accepts_sends_until_the_steps_have_finished(tmp_path: Path) -> None:
     with supervised(tmp_path, "server", "--grace", "100") as running:
         node = running.server
@@ -137,6 +141,7 @@ def test_shutdown_accepts_sends_until_the_steps_have_finished(tmp_path: Path) ->
         assert (node.attach(held), node.attach(sent)) == (old, "v1")
 
 
+@pytest.mark.long
 @both
 def test_grace_period_limits_a_draining_worker(tmp_path: Path, command: str) -> None:
     with supervised(tmp_path, command, "--grace", "0.1") as running:

@@ -9,7 +9,7 @@ from tests.cli.terminal import Terminal
 from tests.server.supervised import PROGRAM, supervised, write
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 SLEEPER = """
 import asyncio

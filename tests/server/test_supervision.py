@@ -39,6 +39,7 @@ def test_terminating_a_forked_child_spares_the_worker(tmp_path: Path, command: s
         assert running.do() == worker
 
 
+@pytest.mark.long
 @both
 def test_recycled_worker_finishes_its_step(tmp_path: Path, command: str) -> None:
     with supervised(tmp_path, command, "--max-invocations", "3", "--grace", "0") as running:
@@ -50,6 +51,7 @@ def test_recycled_worker_finishes_its_step(tmp_path: Path, command: str) -> None
     assert ledger(tmp_path) == [str(old)]
 
 
+@pytest.mark.long
 def test_worker_is_recycled_when_it_uses_too_much_memory(tmp_path: Path) -> None:
     with supervised(tmp_path, "server", "--max-memory", "250MB") as running:
         old = running.do()
@@ -58,6 +60,7 @@ def test_worker_is_recycled_when_it_uses_too_much_memory(tmp_path: Path) -> None
         assert running.do() != old
 
 
+@pytest.mark.long
 def test_unread_output_is_dropped_and_counted(tmp_path: Path) -> None:
     with supervised(tmp_path, "server", stderr=subprocess.PIPE) as running:
         running.do("print")
@@ -67,6 +70,7 @@ def test_unread_output_is_dropped_and_counted(tmp_path: Path) -> None:
         running.server.stop()
 
 
+@pytest.mark.long
 @both
 def test_second_signal_ends_the_grace_period(tmp_path: Path, command: str) -> None:
     with supervised(tmp_path, command, "--grace", "inf") as running:

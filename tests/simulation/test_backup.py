@@ -21,6 +21,7 @@ def test_restores_recover_what_was_promised(seeds: range, caplog: pytest.LogCapt
             assert "snapshots.broken" not in caplog.text
 
 
+@pytest.mark.long
 def test_a_seed_always_gives_the_same_history() -> None:
     assert run_seed(3).history == run_seed(3).history
     assert run_seed(4).destination.bucket.objects == run_seed(4).destination.bucket.objects

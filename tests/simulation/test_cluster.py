@@ -144,7 +144,7 @@ def test_monitor_counts_a_flush_that_a_crash_left_unreported() -> None:
     assert monitor._durable == {(life.machine.name, 0): 5}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_is_reproducible() -> None:
     one, other = run_seed(setting_of(3)), run_seed(setting_of(3))
     assert one == other
@@ -190,7 +190,7 @@ def test_mutation_is_noticed(mutation: Mutation, monkeypatch: pytest.MonkeyPatch
     raise AssertionError(f"{mutation.name}: no seed noticed")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_unreliable_metadata_loses_no_data() -> None:
     """``run_with_unreliable_registers`` raises if anything is lost or repeated."""
     ends = [run_with_unreliable_registers(seed) for seed in range(12)]
@@ -207,7 +207,7 @@ def test_control_plane_costs() -> None:
     assert costs.register_bytes_each < 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_runner_prints_and_shrinks_failures(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

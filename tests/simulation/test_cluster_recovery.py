@@ -22,7 +22,7 @@ from perdure.cluster.protocol.recovery import find_lost
 from perdure.core.errors import MembershipRefused
 from perdure.node.bootstrap.zone_continuation import nodes_in, recover_registers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 class _Recovery(SimulatedDataLoss):

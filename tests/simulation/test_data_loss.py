@@ -208,7 +208,7 @@ async def lose_under_load(
     return machines
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_all_calls_complete_after_data_loss(seed: int) -> None:
     async def main(loop: SimLoop) -> None:

@@ -48,7 +48,7 @@ def test_new_cluster_leads_all_partitions_evenly() -> None:
     play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_idle_cluster_keeps_leaders() -> None:
     async def scenario(world: SimulatedLeadership) -> None:
         await wait_until_balanced(world)
@@ -76,7 +76,7 @@ def test_short_pauses_depose_no_leader(stall_s: float) -> None:
     play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("loses_power", "seconds"), [(False, 2.0), (True, 4.5)])
 @pytest.mark.parametrize("size", [3, 5])
 def test_dead_leader_is_replaced(loses_power: bool, seconds: float, size: int) -> None:
@@ -293,7 +293,7 @@ def _decide_nothing(core: ControllerCore, now: int, view: View) -> list[Decision
     return []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_several_active_controllers(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(world: SimulatedLeadership) -> None:
         await wait_until_balanced(world)
@@ -343,7 +343,7 @@ def test_leader_with_one_way_connection_is_replaced(is_deaf: bool) -> None:
     play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_cut_between_two_nodes_keeps_leaders() -> None:
     async def scenario(world: SimulatedLeadership) -> None:
         await wait_until_balanced(world)

@@ -118,7 +118,7 @@ def test_all_faults_occur() -> None:
         assert happened[what] > 0, f"{what} never happened"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_is_reproducible() -> None:
     def trace(seed: int) -> tuple[object, ...]:
         world = play(_history, seed, size=3, partitions=3)

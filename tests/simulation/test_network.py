@@ -165,7 +165,7 @@ def _check_alternation(member: Member) -> None:
             assert up.pop(other.node) == other
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 def test_messages_arrive_in_order_and_at_most_once(seeds: range) -> None:
     for seed in seeds:

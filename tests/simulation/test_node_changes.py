@@ -51,7 +51,7 @@ def test_all_cases_occur() -> None:
     assert not missing
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_segments_that_move_without_their_records_are_noticed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

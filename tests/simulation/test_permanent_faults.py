@@ -20,6 +20,7 @@ def test_ready_nodes_serve_during_a_permanent_fault(seed: int) -> None:
     assert result.happened["probe completed"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [6, 26])
 def test_node_whose_routes_all_flap_holds_up_no_calls(seed: int) -> None:
     result = run_seed(permanent_setting_of(seed, ["several-flapping"]))

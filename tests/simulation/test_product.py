@@ -21,22 +21,12 @@ from tests.simulation.harness.product.scenario import (
 )
 from tests.simulation.harness.product.shrinker import shrink
 from tests.simulation.harness.product.simulation import simulate
-from tests.simulation.harness.seeds import chosen, repeatable
+from tests.simulation.harness.seeds import batches, chosen, repeatable
 from tools.repository import ROOT
 
-_SMOKE_SEEDS = 20
 _BATCH_SEEDS = 10
 _COVERED_SEEDS = range(300)
 _CASES_MIN = 10
-
-
-def _batches() -> list[object]:
-    """The first seeds run in ``make test``, and the others in ``make test-all``."""
-    seeds = chosen()
-    return [
-        pytest.param(seeds[at : at + _BATCH_SEEDS], marks=[pytest.mark.smoke] * (at < _SMOKE_SEEDS))
-        for at in range(0, len(seeds), _BATCH_SEEDS)
-    ]
 
 
 @cache
@@ -49,13 +39,13 @@ def _check(seed: int) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", _batches(), ids=str)
+@pytest.mark.parametrize("seeds", batches(chosen(), _BATCH_SEEDS), ids=str)
 def test_the_invariants_hold(seeds: range) -> None:
     for seed in seeds:
         _check(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(300)  # by itself, it has to run all the seeds
 def test_every_invariant_has_enough_cases() -> None:
     cases = sum(map(_check, _COVERED_SEEDS), Counter[str]())
@@ -87,7 +77,7 @@ def test_a_deploy_between_two_steps_repeats_neither(after: float, seed: int) -> 
     assert len(report.ledger.executions) == 4
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("family", ["options", "effects"])
 def test_a_run_depends_only_on_its_seed(family: str) -> None:
     seeds = (each for each in range(1000) if families.family_of(each) == family)

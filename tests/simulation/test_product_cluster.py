@@ -197,6 +197,7 @@ def test_waiting_for_retention_needs_few_timers() -> None:
     play(backend, shop, scenario)
 
 
+@pytest.mark.long
 def test_a_seed_always_gives_the_same_history() -> None:
     def record_history() -> object:
         backend, shop = make_backend(is_upgrading=True), Shop()

@@ -16,7 +16,7 @@ def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "mutation", [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS], ids=lambda mutation: mutation.rule
 )

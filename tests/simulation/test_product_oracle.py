@@ -51,7 +51,7 @@ def test_the_oracle_predicts_effects_and_their_times() -> None:
     assert_agreement(TRIP)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("mutation", MUTATIONS.values(), ids=MUTATIONS)
 def test_a_difference_is_noticed(mutation: AbstractContextManager[object]) -> None:
     with mutation:

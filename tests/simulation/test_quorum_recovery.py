@@ -20,7 +20,7 @@ from perdure.node.bootstrap.fencing import read_removals
 from perdure.node.bootstrap.quorum_file import read_quorums
 from perdure.node.bootstrap.quorum_recovery import QuorumRecovery
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 MAJORITY, MINORITY = ("n1", "n2"), ("n3", "n4", "n5")  # of the voters n1, n2 and n3
 

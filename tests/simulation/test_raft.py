@@ -40,7 +40,7 @@ def test_members_survive_random_faults(batch: range) -> None:
     assert acknowledged > 10 * len(batch)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("is_mixed", [False, True])
 def test_majority_commits_while_links_stay_broken(is_mixed: bool) -> None:
     for seed in seeds.chosen(16):

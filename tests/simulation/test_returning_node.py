@@ -81,6 +81,7 @@ def test_late_claims_depose_no_leader(sessions_after_s: float) -> None:
     assert _count_deposed(sessions_after_s) == 0
 
 
+@pytest.mark.long
 def test_unchecked_claims_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LeadershipCore, "check_claim", lambda *_: None)
     assert _count_deposed(0.0) > 0

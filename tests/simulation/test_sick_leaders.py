@@ -84,7 +84,7 @@ def test_leader_with_a_long_upload_is_not_replaced() -> None:
     assert _take_sets(_keep_uploading) == [(True, True)] * 4
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_thirty_nodes_tolerate_a_broken_link_and_a_sick_leader() -> None:
     outcome = simulate(nodes=30, partitions=60)
     assert outcome.report_age_ms_max < 1_500

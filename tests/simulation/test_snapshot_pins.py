@@ -63,7 +63,7 @@ class ClusterWithPins(ClusterWithSnapshots):
             verify_set(store, document, lambda _: None)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_pinned_sets_stay_restorable(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(loop: SimLoop) -> None:

@@ -38,7 +38,7 @@ def test_split_finishes_and_keeps_every_call(seeds: range) -> None:
             run_seed(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_split_without_a_pause_is_noticed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

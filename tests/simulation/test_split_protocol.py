@@ -166,7 +166,7 @@ async def _disturb(node: Node) -> None:
                 node.is_cut_off = False
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_split_ends_consistently_despite_faults() -> None:
     outcomes = Counter[Phase]()
 

@@ -79,6 +79,7 @@ def test_no_process_of_a_step_outlives_its_worker(tmp_path: Path, mode: bool | s
     assert not outlives_its_worker(tmp_path, mode)
 
 
+@pytest.mark.long
 def test_mutation_without_the_lifeline_is_noticed(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(_WITHOUT_LIFELINE)
     assert outlives_its_worker(tmp_path)

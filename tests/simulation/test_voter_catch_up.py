@@ -13,7 +13,7 @@ from tests.simulation.harness.metadata.voter_machine import SimFolder
 from perdure.core import failpoint
 from perdure.node.bootstrap.quorum_file import read_quorums
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 VOTERS = ["n1", "n2", "n3"]
 

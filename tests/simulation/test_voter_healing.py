@@ -125,7 +125,7 @@ class FirewalledVoters(HealingVoters):
         return len(self.created)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("script", [HealingVoters, FirewalledVoters])
 def test_voters_heal_unless_chosen_by_an_operator_or_unreachable(
     script: type[HealingVoters],

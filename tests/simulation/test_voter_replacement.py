@@ -140,7 +140,7 @@ def test_wrong_disks_change_nothing() -> None:
         assert run_seed(0).acknowledged > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_replaced_voters_vote_again(seed: int) -> None:
     with patch.multiple(simulated_voters, SimulatedVoters=ReplacingVoters, VoterNode=ReplacingNode):

@@ -15,14 +15,14 @@ from perdure.cluster.metadata.raft.state_machine import Applied, RegisterMap, en
 from perdure.node.bootstrap.metadata_quorum import MetadataMember
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds.chosen(share=50))
 def test_registers_survive_changes_of_voters(seed: int) -> None:
     with seeds.repeatable(seed):
         assert run_seed(seed).acknowledged > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_nodes_report_a_move_until_the_new_voters_respond() -> None:
     finish_change, switch_to = MetadataMember._finish_change, MetadataMember._switch_to
     seen: set[tuple[str, bool]] = set()

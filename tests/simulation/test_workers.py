@@ -26,6 +26,7 @@ def test_a_seed_always_gives_the_same_history() -> None:
     assert simulate(4).lines == simulate(4).lines
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.rule)
 def test_mutation_is_noticed(mutation: Mutation) -> None:
     with patch.object(mutation.owner, mutation.name, mutation.replacement):

@@ -67,6 +67,7 @@ def test_zoned_cluster_survives_random_faults(seed: int) -> None:
     run_seed(replace(setting_of(seed), shape=(THREE_ZONES, TWO_ZONES, LOPSIDED)[seed % 3]))
 
 
+@pytest.mark.long
 def test_counting_nodes_instead_of_zones_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     def count_nodes(rule: QuorumRule, nodes: Collection[NodeId]) -> bool:
         return len(nodes) >= rule.replication
@@ -76,6 +77,7 @@ def test_counting_nodes_instead_of_zones_is_noticed(monkeypatch: pytest.MonkeyPa
         _lose(0, LOPSIDED, "a")
 
 
+@pytest.mark.long
 def test_trusting_outdated_metadata_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(witness_search, "collect_sightings", lambda *_: [])
     with pytest.raises((Violation, NoProgress, InvariantViolation)):
@@ -97,6 +99,7 @@ def test_two_zones_of_two_nodes_survive_the_loss_of_any_node(victim: int) -> Non
     run(victim, lambda loop: NodeLoss(loop, victim, TWO_ZONES).run())
 
 
+@pytest.mark.long
 def test_logs_return_to_all_zones_after_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(controller, "REPLICA_REPAIR_MS", 10_000)
 
@@ -164,6 +167,7 @@ def test_near_leader_does_not_wait_for_the_far_zone(zones: str) -> None:
     run(1, main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_takeover_does_not_wait_for_nodes_in_the_lost_zone(seed: int) -> None:
     """The next leader lacks the last records, and two replicas that have them are cut off."""

@@ -154,7 +154,7 @@ def test_list_has_modification_times(maker: Maker) -> None:
     assert all(abs(time - times[0]) < 60_000 for time in times)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_conditional_put_of_large_object(maker: Maker) -> None:
     store = maker()
     large = random.Random(1).randbytes(OBJECT_WHOLE_BYTES_MAX + 4321)
@@ -213,7 +213,7 @@ def _add(root: Path, count: int) -> None:
                 continue
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_directory_store_with_several_processes(tmp_path: Path) -> None:
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=_add, args=(tmp_path, 40)) for _ in range(3)]

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import is_hypothesis_test
+from tools import essential_tests
 
 
 class Suite(StrEnum):
@@ -20,8 +21,16 @@ class Suite(StrEnum):
     TEST = "test"
     ALL = "test-all"
     UI = "test-ui"
+    LONG_CLUSTER = "long-cluster"
+    LONG_BACKUP = "long-backup"
+    LONG_SIMULATION = "long-simulation"
+    LONG_SDK = "long-sdk"
+    LONG_INTERFACES = "long-interfaces"
+    LONG_CONFORMANCE = "long-conformance"
+    LONG_DEPLOY = "long-deploy"
 
 
+_FAST_SUITES = (Suite.CHECK, Suite.TEST, Suite.UI)
 # The first matching pattern wins. All other modules belong to `make test`.
 _MODULES = {
     "tests/repository/test_*.py": Suite.CHECK,
@@ -47,12 +56,29 @@ _MODULES = {
     "examples/python/test_chat.py": Suite.ALL,
     "examples/python/test_spending.py": Suite.ALL,
 }
+# Where the `long` tests of a module run. The first matching pattern wins.
+_LONG_PARTS = {
+    Suite.LONG_SIMULATION: ["tests/simulation/*"],
+    Suite.LONG_SDK: [
+        "tests/sdk/*",
+        "tests/ai/*",
+        "tests/embed/*",
+        "*/integrations/*",
+        "examples/*",
+    ],
+    Suite.LONG_CONFORMANCE: ["tests/compatibility/*", "tests/proto/*", "tests/web/*"],
+    Suite.LONG_INTERFACES: ["tests/admin/*", "tests/cli/*"],
+    Suite.LONG_DEPLOY: ["tests/server/*", "tests/repository/*", "*/containers/*", "*/wheel/*"],
+    Suite.LONG_BACKUP: ["*snapshot*", "*restore*", "*split*", "*upgrade*", "*releases*"],
+    Suite.LONG_CLUSTER: ["*"],
+}
 # Markers that move a test to `make test-all`. The last one stands for every property test.
 _DEFERRED = frozenset(["slow", "long", "hypothesis"])
-# A module that is slow as a whole is recognized without importing it. That saves time, and lets it
-# import libraries that `make test` doesn't install.
-_SLOW_MODULE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|long)\b", re.MULTILINE)
+# A module's markers are guessed from its source. That saves the time to import it, and lets a slow
+# module import libraries that `make test` doesn't install. A wrong guess fails the collection.
+_MODULE_MARKER = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|long)\b", re.MULTILINE)
 _SMOKE_TEST = re.compile(r"\bmark\.smoke\b|\bbatches\(")
+_SLOW_TEST = re.compile(r"\bmark\.slow\b|\bhypothesis\b")
 
 
 def suite_of(module: str, markers: Collection[str]) -> Suite:
@@ -60,15 +86,23 @@ def suite_of(module: str, markers: Collection[str]) -> Suite:
     default = _default_suite(module)
     if default is Suite.UI or "smoke" in markers:
         return default
+    if "long" in markers and "essential" not in markers:
+        return _long_part(module)
     return default if _DEFERRED.isdisjoint(markers) else Suite.ALL
 
 
 @cache
 def may_contain(module: str, source: str, suite: Suite) -> bool:
     """Returns whether a module can have tests of a suite. If not, it need not be imported."""
-    is_all_slow = _SLOW_MODULE.search(source) and not _SMOKE_TEST.search(source)
-    markers = ["slow"] if is_all_slow else []
-    return suite in (suite_of(module, markers), suite_of(module, ["slow"]))
+    common = _MODULE_MARKER.findall(source)
+    possible = [[], ["long"]]
+    if _SMOKE_TEST.search(source):
+        possible.append(["smoke"])
+    if _SLOW_TEST.search(source):
+        possible.append(["slow"])
+    if essential_tests.has_some(module):
+        possible.append(["long", "essential"])
+    return any(suite_of(module, [*common, *markers]) is suite for markers in possible)
 
 
 class SuiteSelection:
@@ -81,7 +115,7 @@ class SuiteSelection:
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         if collection_path.is_dir():  # ignoring a folder avoids importing its conftest.py
             is_deferred = _MODULES.get(f"{self._module(collection_path)}/*") is Suite.ALL
-            return True if is_deferred and self._suite is not Suite.ALL else None
+            return True if is_deferred and self._suite in _FAST_SUITES else None
         if not collection_path.match("test_*.py"):
             return None
         module, source = self._module(collection_path), collection_path.read_text()
@@ -101,6 +135,9 @@ class SuiteSelection:
                 is_collected = may_contain(modules[item.path], sources[item.path], suite)
                 assert is_collected, f"`make {suite}` would never run {item.nodeid}"
             (selected if suite is self._suite else deselected).append(item)
+        if self._suite is Suite.ALL and config.args_source is not pytest.Config.ArgsSource.ARGS:
+            unused = essential_tests.unused_patterns([item.nodeid for item in items])
+            assert not unused, f"tests/support/essential.txt lists tests that are gone: {unused}"
         config.hook.pytest_deselected(items=deselected)
         items[:] = selected
 
@@ -110,6 +147,8 @@ class SuiteSelection:
 
 def _markers_of(item: pytest.Item) -> set[str]:
     markers = {mark.name for mark in item.iter_markers()}
+    if essential_tests.is_essential(item.nodeid):
+        markers.add("essential")
     return markers | {"hypothesis"} if is_hypothesis_test(item.obj) else markers
 
 
@@ -117,3 +156,12 @@ def _markers_of(item: pytest.Item) -> set[str]:
 def _default_suite(module: str) -> Suite:
     matches = (suite for pattern, suite in _MODULES.items() if fnmatch(module, pattern))
     return next(matches, Suite.TEST)
+
+
+@cache
+def _long_part(module: str) -> Suite:
+    return next(
+        part
+        for part, patterns in _LONG_PARTS.items()
+        if any(fnmatch(module, pattern) for pattern in patterns)
+    )

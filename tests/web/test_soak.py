@@ -9,7 +9,7 @@ from tests.web.codec_pair import VERSIONS
 STREAMS = int(os.environ.get("SOAK_STREAMS", "20000"))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("version", VERSIONS)
 def test_soak(version: str) -> None:
     assert soak(STREAMS, "zttp", version), "every request gets a response"

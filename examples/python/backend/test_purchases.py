@@ -70,7 +70,7 @@ def test_deadlines(order: NewOrder, days: int, durable: Durable) -> None:
     assert (run.result, statuses()) == ("expired", ["expired"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_any_crash_leaves_one_paid_order(durable: Durable) -> None:
     asked = durable.stub(ask_for_payment)
     durable.stub(print_invoice, "invoice.pdf")

@@ -296,7 +296,7 @@ def test_three_copies_keep_a_spare_machine(route: str) -> None:
     play(scenario, size=5, partitions=1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
     async def scenario(cluster: SimulatedLeadership) -> None:
         await wait_until_balanced(cluster)

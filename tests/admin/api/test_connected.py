@@ -15,7 +15,7 @@ from tests.sdk.connected_processes import (
 )
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         server.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_erased_text_leaves_every_file(
     node: RunningNode,
     tmp_path: Path,
@@ -96,7 +96,7 @@ def test_erased_text_leaves_every_file(
     assert verified.code == 0, verified
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_keys_of_labelled_workflows_are_redacted(node: RunningNode, tmp_path: Path) -> None:
     node.send("/Flow/ep-erased/run/send", **LABEL)
     node.send("/Flow/ep-kept/run/send")
@@ -142,7 +142,7 @@ def test_unlabelled_caller_is_reported(node: RunningNode) -> None:
     assert node.call(f"/Keyed/{CUSTOMER}/peek").body in (b"", b"null")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_scrub_continues_after_a_crash(tmp_path: Path) -> None:
     first = RunningNode(tmp_path)
     first.start()

@@ -34,6 +34,7 @@ def inspect(node: Server, id: str, key: str):
     return request(node.admin_url, "POST", path, b"", headers)
 
 
+@pytest.mark.long
 def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) -> None:
     terminal = Terminal(capsys, monkeypatch)
     with server(tmp_path / "data") as node:
@@ -74,6 +75,7 @@ def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) ->
         assert '"who":"key/oncall"' in audit and '"did":"inspect_invocation"' in audit
 
 
+@pytest.mark.long
 def test_worker_that_cant_inspect_is_passed_over(tmp_path: Path) -> None:
     program = write_program(tmp_path)
     # Like a worker of release 0.6.0, this version has no such route.
@@ -96,6 +98,7 @@ def test_worker_that_cant_inspect_is_passed_over(tmp_path: Path) -> None:
             assert "has moved to new code" in result["warnings"][0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_signed", [True, False])
 def test_endpoint_must_verify_requests(tmp_path: Path, capsys, monkeypatch, is_signed) -> None:
     pem = tmp_path / "identity.pem"

@@ -95,7 +95,7 @@ def document(server: RunningNode, prefix: str = "") -> Any:
     return response.json()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_document_of_each_api_version_is_valid(server: RunningNode) -> None:
     """Validates the document of version 2, which has all that the others have.
 

@@ -14,7 +14,7 @@ from perdure.admin.api.deployments import version_retirement
 from perdure.node.registry.model import Registry
 from perdure.node.workers.retirement import VERSION_KEPT_MS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -137,7 +137,7 @@ def check_objects(world: EngineHarness) -> None:
         assert {(row["key"], row["value"]) for row in found} == expected
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(st.lists(STEP, min_size=5, max_size=40), st.integers(1, 3))
 @settings(max_examples=25)
 def test_results_match_tables_after_random_histories(

@@ -209,6 +209,7 @@ def load(server: PopulatedNode) -> Iterator[list[int]]:
         client.join()
 
 
+@pytest.mark.long
 def test_concurrent_statements_under_load(server: PopulatedNode, load: list[int]) -> None:
     wait_for(lambda: min(load) > 5)
     before = sum(load)

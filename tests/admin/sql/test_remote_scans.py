@@ -378,6 +378,7 @@ def test_unknown_columns_of_another_release_are_rejected(world: EngineHarness) -
     drive(world, check)
 
 
+@pytest.mark.long
 def test_row_larger_than_message_between_nodes() -> None:
     world, value = EngineHarness(PARTITIONS), b"x" * (20 << 20)
     key = next(key for key in map(str, range(100)) if _is_led_by_second_node(key))

@@ -171,7 +171,7 @@ ORDER = st.one_of(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(
     st.lists(STEP, min_size=5, max_size=40),
     st.integers(1, 3),

@@ -20,7 +20,7 @@ from perdure.core.entropy import SystemEntropy
 _PARTITIONS = 6
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_takeover_and_hand_over_on_loopback() -> None:
     async def main() -> None:
         world = SimulatedLeadership(asyncio.get_running_loop(), 1, 3, _PARTITIONS)

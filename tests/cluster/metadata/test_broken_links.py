@@ -59,6 +59,7 @@ def test_follower_that_cannot_hear_the_leader_keeps_running(is_flapping: bool) -
     run_scenario(1, scenario)
 
 
+@pytest.mark.long
 def test_follower_with_a_slow_link_keeps_running() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         leader, follower = await _leader_and_follower(quorum)
@@ -70,6 +71,7 @@ def test_follower_with_a_slow_link_keeps_running() -> None:
     run_scenario(4, scenario)
 
 
+@pytest.mark.long
 def test_relayed_link_is_reported_and_causes_no_election() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         leader, follower = await _leader_and_follower(quorum)

@@ -316,7 +316,7 @@ def test_member_without_commits_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     run_scenario(12, scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_member_without_a_majority_keeps_running() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         for node in quorum.nodes[:2]:
@@ -417,7 +417,7 @@ def test_too_large_import_changes_nothing() -> None:
     run_scenario(10, scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_concurrent_large_writes_succeed() -> None:
     async def scenario(quorum: SimQuorum) -> None:
         client = quorum.client(OUTSIDER)

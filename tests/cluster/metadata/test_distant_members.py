@@ -91,7 +91,7 @@ def test_overlapping_reads_take_two_round_trips_each(round_trip_ms: int) -> None
     run_scenario(3, scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("round_trip_ms", "seconds_max"), [(40, 1), (120, 1.5), (250, 3.2)])
 def test_writes_resume_after_the_zone_of_the_leader_is_cut_off(
     round_trip_ms: int, seconds_max: float

@@ -127,6 +127,7 @@ def run_scenario(root: Path, scenario: Scenario) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_killed_members_lose_nothing_and_restart(tmp_path: Path) -> None:
     async def scenario(processes: Processes) -> None:
         for node in processes.nodes:
@@ -224,6 +225,7 @@ def test_member_refuses_an_unprotected_address(tmp_path: Path) -> None:
     assert "secret" in output
 
 
+@pytest.mark.long
 def test_second_process_in_a_folder_is_refused(tmp_path: Path) -> None:
     async def scenario(processes: Processes) -> None:
         await processes.read(1)

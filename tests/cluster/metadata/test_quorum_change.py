@@ -141,7 +141,7 @@ class Moves:
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.slow
+@pytest.mark.long
 def test_registers_stay_linearizable_while_the_quorum_is_replaced(seed: int) -> None:
     async def scenario(quorum: SimQuorum) -> None:
         moves = Moves(quorum, seed)

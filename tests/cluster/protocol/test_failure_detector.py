@@ -397,7 +397,7 @@ class Network:
 SIZES = [3, 5, 24]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 def test_no_false_deaths_in_lossy_network(size: int, loss: float) -> None:
@@ -445,7 +445,7 @@ def test_node_considers_no_other_dead_after_long_pause(size: int) -> None:
     assert network.all_agree(ONE, False)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 def test_broken_link_between_two_nodes_is_bridged(size: int) -> None:
     network = Network(size, 4)

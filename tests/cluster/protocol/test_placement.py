@@ -181,7 +181,7 @@ def _time(decision: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_placement_cost_grows_slowly() -> None:
     """``-s`` prints the measurements. The limit is ten times what a slow machine needs."""
     print("\nnodes  partitions  place  join  leave  leaders (ms)")

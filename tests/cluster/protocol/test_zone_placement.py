@@ -151,7 +151,7 @@ def test_pinned_replica_is_not_moved_for_balance() -> None:
     assert _moved(before, after) == 8
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_healing_a_large_uneven_cluster_takes_few_steps() -> None:
     workers = _workers(["a1"] * 16 + ["a2"] * 4 + ["b1"] * 8 + ["b2"] * 2 + ["c1"] * 6)
     during = place_replicas(_place_new(workers, 512), _lose(workers, "c"), 3)

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from tools.ci import is_ci
 from tools.repository import ROOT
+from tools.timings import timing_options
 
 _SOURCES = Path(__file__).parent
 _BUILDS = ROOT / ".cache" / "sdks"
@@ -164,6 +165,7 @@ def _test(language: str, options: list[str]) -> bool:
     selected = " and not ".join([f"{language}-", "/handlers/", *TOOLCHAINS[language].lacks])
     command = [sys.executable, "-m", "pytest", "--quiet", "--numprocesses", "2"]
     command += ["--dist", "loadfile", "tests/compatibility/conformance", "-k", selected, *options]
+    command += timing_options(f"sdks-{language}")
     environment = {**os.environ, "SDKS": language}
     return subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode == 0
 

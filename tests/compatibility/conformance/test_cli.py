@@ -274,6 +274,7 @@ def test_editing_configuration_of_service(cli: CommandLine, client: ServicesClie
 # --- Invocations --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_listing_invocations(cli: CommandLine, client: ServicesClient) -> None:
     key = unique_name("listed")
     suspended = client.send("Suspending/awakeable", key)

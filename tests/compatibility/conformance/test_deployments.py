@@ -265,7 +265,7 @@ def test_invocation_continues_after_service_restart(
     assert set(client.ledger.entries(key)) == {awakeable}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.differs("ping-on-goaway", sometimes=True)
 def test_service_that_closes_connections_delays_no_call(
     server: Server, start_services: StartServices

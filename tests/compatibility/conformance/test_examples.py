@@ -16,7 +16,7 @@ TYPESCRIPT = ROOT / "examples" / "typescript"
 LANGUAGES = pytest.mark.parametrize("language", ["python", "typescript"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @LANGUAGES
 def test_greeter(server: Server, tmp_path: Path, language: str) -> None:
     command = [sys.executable, "-m", "examples.python.greeter"]
@@ -34,7 +34,7 @@ def test_greeter(server: Server, tmp_path: Path, language: str) -> None:
         process.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_demo(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "examples.demo", "--directory", str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
@@ -42,7 +42,7 @@ def test_demo(tmp_path: Path) -> None:
     assert "All checks passed." in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @LANGUAGES
 def test_checkout_demo(tmp_path: Path, language: str) -> None:
     command = [sys.executable, "-m", "examples.checkout_demo", "--directory", str(tmp_path)]

@@ -17,7 +17,7 @@ from tests.compatibility.conformance.services_client import ServicesClient, uniq
 from perdure.node.invoker.request_identity import create_signing_key
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("variant", variant_params(*SDK_VARIANTS))
 def test_services_accept_signed_requests_only(
     server: Server, variant: SdkVariant, tmp_path: Path

@@ -294,7 +294,7 @@ def test_sdks_call_objects_in_scopes(client: ServicesClient) -> None:
 # --- Kills ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_limit_holds_while_the_server_is_killed(tmp_path: Path) -> None:
     """The service counts the handlers that run. Those of a killed server have lost their
     connection."""

@@ -18,7 +18,7 @@ from tests.compatibility.conformance.services import (
 from tests.compatibility.conformance.services_client import ServicesClient
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 KILLS, CALLERS, CALLS_EACH = 3, 8, 25
 
 

@@ -158,7 +158,7 @@ class StoreMachine(RuleBasedStateMachine):
 
 
 StoreMachine.TestCase.settings = settings(max_examples=150, stateful_step_count=40)
-test_store_agrees_with_dictionaries = pytest.mark.slow(StoreMachine.TestCase)
+test_store_agrees_with_dictionaries = pytest.mark.long(StoreMachine.TestCase)
 
 
 IDS = st.binary(min_size=24, max_size=24).map(InvocationId)

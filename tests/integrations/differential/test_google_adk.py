@@ -170,6 +170,7 @@ def test_async_tool(side):
     return ask(side, make_agent(side, tools=[stay]), call("stay", guest="NAME"))
 
 
+@pytest.mark.long
 @reports("step")
 def test_plain_tool_with_a_side_effect(side, tmp_path):
     def book(guest: str) -> None:
@@ -333,6 +334,7 @@ def test_loop(side):
     return ask(side, LoopAgent(name="team", sub_agents=agents), "NAME", call("exit_loop"))
 
 
+@pytest.mark.long
 @agrees(ignoring=["429"])
 def test_agent_as_a_tool(side):
     tools, retries = [make_booking(side)], side.pick(1, 0)

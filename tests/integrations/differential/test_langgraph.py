@@ -152,6 +152,7 @@ def test_structured_output(side, api, options):
     return main
 
 
+@pytest.mark.long
 @agrees(ignoring=["Pydantic serializer warnings"])  # from langchain-openai
 def test_streamed_structured_output(side):
     model = make_model(side).with_structured_output(Review)
@@ -379,6 +380,7 @@ def connect_to(url):
     return MCPAdapter(Client(url, verify=False))  # loading certificates is slow
 
 
+@pytest.mark.long
 @agrees(ignoring=["beta"])
 def test_stateless_mcp_server(side, shop):
     (add,) = asyncio.run(connect_to(shop.url).list_tools())
@@ -437,6 +439,7 @@ async def pass_through(request, handler):
     return await handler(request)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "handling",
     [
@@ -460,6 +463,7 @@ def test_tool_node_handles_errors(side):
     return asking(builder.compile(), call("price", item="gold"))
 
 
+@pytest.mark.long
 @reports("To hand this error to the model", "ToolErrorMiddleware")
 def test_unhandled_tool_error(side):
     failures = iter(range(10))

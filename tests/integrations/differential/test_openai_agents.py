@@ -492,6 +492,7 @@ def test_mcp_tool(side, url):
     return shopping(side, url, DurableMCPServer(make_basket), call("add", item="NAME"))
 
 
+@pytest.mark.long
 @reports("reconnected", "outside the session")
 def test_stateful_mcp_server(side, url):
     server = DurableMCPServer(make_basket)  # reported

@@ -107,6 +107,7 @@ def test_dependencies_and_dynamic_instructions(side):
     return ask(agent, call("locate"), deps="the Ritz")
 
 
+@pytest.mark.long
 @each_api
 @agrees
 def test_parallel_plain_tools(side, api):
@@ -305,6 +306,7 @@ def test_streamed_events(side):
     return main
 
 
+@pytest.mark.long
 @agrees
 def test_event_stream_handler(side):
     async def show(ctx, events):
@@ -360,6 +362,7 @@ def explain(ctx, *, call, tool_def, args, error):
     raise error
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["plain", "step", "inner step"])
 @agrees(ignoring=["KeyError"])
 def test_handled_tool_error(side, kind):
@@ -374,6 +377,7 @@ def test_handled_tool_error(side, kind):
     return ask(agent, call(tool.__name__, order="NAME"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("error", "options"),
     [
@@ -394,6 +398,7 @@ def test_other_tool_errors_are_hidden_from_the_model(side, error, options):
     return ask(agent, call("find"))
 
 
+@pytest.mark.long
 @reports("KeyError", "ModelRetry")
 def test_unhandled_tool_error(side):
     def find(order: str) -> str:
@@ -404,6 +409,7 @@ def test_unhandled_tool_error(side):
     return ask(make_agent(side, tools=[find], capabilities=[hooks]), call("find", order="NAME"))
 
 
+@pytest.mark.long
 @agrees(ignoring=["429"])
 def test_subagent_in_an_async_tool(side):
     model = make_model(side.model_url, max_retries=side.pick(1, 0))

@@ -24,12 +24,14 @@ def go_shopping(model_url, shop_url, capabilities):
     return main
 
 
+@pytest.mark.long
 @agrees
 def test_stateless_server(side, shop):
     shop.on_call = side.effect
     return go_shopping(side.model_url, shop.url, side.pick([], [Durable()]))
 
 
+@pytest.mark.long
 @reports("MCP server shop", "lost any state")
 def test_session_is_lost_in_a_suspension(side, shop):
     capabilities = side.pick([], [Durable()])  # reported
@@ -44,6 +46,7 @@ def test_session_is_lost_in_a_suspension(side, shop):
     return main
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("per_run_step", [True, False])
 @reports("dynamic toolset", "lost any state")
 def test_session_of_dynamic_toolset(side, shop, per_run_step):
@@ -62,6 +65,7 @@ def test_session_of_dynamic_toolset(side, shop, per_run_step):
     return main
 
 
+@pytest.mark.warns("was reconnected", expires=True)
 @pytest.mark.parametrize(("expires", "basket"), [(False, "milk, tea"), (True, "tea")])
 def test_session_lasts_while_the_handler_runs(durable, shop, caplog, expires, basket):
     with Provider(lambda _: expires and shop.baskets.clear()) as provider:

@@ -17,7 +17,7 @@ from tests.integrations.postgres.database import Database
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 EXAMPLE = Path(__file__).parents[3] / "examples/django"
 PYTEST = ("-m", "pytest", "-q", "-W", "error")

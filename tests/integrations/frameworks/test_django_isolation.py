@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tests.integrations.postgres.database import Database
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 SQLITE = {"ENGINE": "django.db.backends.sqlite3"}
 PYTEST = ("pytest", "-q", "-p", "no:langsmith_plugin", "-p", "no:hypothesispytest", "shop/tests.py")
 

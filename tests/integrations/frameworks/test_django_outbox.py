@@ -86,6 +86,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
     database.remove()
 
 
+@pytest.mark.long
 def test_each_committed_task_runs_once_though_its_process_is_killed(project: Project) -> None:
     assert "has no table perdure_outbox" in project.manage("check")
     project.manage("migrate")

@@ -156,7 +156,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
     project.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_page_works_as_written(project: Project, request: pytest.FixtureRequest) -> None:
     run_first_task(project)
     build_pipeline(project)

@@ -50,7 +50,7 @@ def test_queues_select_services() -> None:
         services_for(["gpu"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_worker_runs_only_its_queue(tmp_path: Path) -> None:
     (tmp_path / "mail_settings.py").write_text(SETTINGS)
     path = os.pathsep.join([str(tmp_path), str(ROOT)])
@@ -78,7 +78,7 @@ def test_a_worker_runs_only_its_queue(tmp_path: Path) -> None:
                 worker.terminate()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("options", "limit"), [(["--concurrency", "3"], 3), ([], 64)])
 def test_concurrency_reaches_the_workers(tmp_path: Path, options: list[str], limit: int) -> None:
     (tmp_path / "mail_settings.py").write_text(SETTINGS + "DEBUG = False\n")

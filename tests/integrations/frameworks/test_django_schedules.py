@@ -34,7 +34,7 @@ def scheduling(name="nightly", **fields):
     return override_settings(TASKS={"default": backend}, TIME_ZONE="Asia/Tokyo")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_schedule_in_the_settings_runs_in_the_projects_zone(durable):
     with scheduling(args=("daily",)):
         durable.run_schedules()

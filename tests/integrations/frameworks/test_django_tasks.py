@@ -424,6 +424,7 @@ def test_callers_reach_only_tasks(path: str) -> None:
     assert "antigravity" not in sys.modules
 
 
+@pytest.mark.long
 def test_missing_task_waits_an_hour_for_new_code(durable: Durable, monkeypatch) -> None:
     with override_settings(TASKS={"default": {"BACKEND": "perdure.django.Backend"}}):
         call = as_call(tasks.count_tries, 0)

@@ -10,7 +10,7 @@ from flask import Flask
 
 from perdure import Client, Embedded, Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 numbers = Service("FlaskNumbers")
 
 

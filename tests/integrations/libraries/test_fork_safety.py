@@ -12,7 +12,7 @@ from tests.sdk.connected_processes import connected, server
 
 from perdure import Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 class Echo(BaseHTTPRequestHandler):

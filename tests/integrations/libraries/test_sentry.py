@@ -9,9 +9,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from tests.support.guides import find_block
 
 
+@pytest.mark.long
 def test_page_works_as_written(tmp_path):
     texts = ("propagate(", "def test_tenant", "sentry_sdk", "prometheus_client", "require_tenant")
     (tmp_path / "shop.py").write_text(

@@ -28,7 +28,7 @@ from perdure.sdk.steps.once.database import resolve
 from perdure.sdk.steps.once.opening import run_blocking
 from perdure.sdk.steps.once.transactions import Record, current_record, in_transaction
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 CONTROLS = "perdure begins the transaction, and commits it"
 LOST = "rolled back, closed or aborted"

@@ -164,6 +164,7 @@ def test_async_fixture_delivers(durable_async, db):
     assert received == [1]
 
 
+@pytest.mark.long
 def test_server_reads_past_delayed_and_duplicate_sends(servers):
     server, table = servers["postgres"], "read_by_server"
     create_outbox_table(db := server.admin, table=table)
@@ -193,7 +194,7 @@ def test_server_reads_past_delayed_and_duplicate_sends(servers):
     server.query(f"drop table {table}")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_row_waits_for_its_host(servers, tmp_path):
     server, table = servers["postgres"], "sent_to_hosts"
     create_outbox_table(db := server.admin, table=table)

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 PAGE = Path(__file__).parents[3] / "docs/python/databases.md"
 
 
+@pytest.mark.long
 def test_kills_between_commit_and_record() -> None:
     find_programs()
     libraries = "psycopg", "sqlalchemy"

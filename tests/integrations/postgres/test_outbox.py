@@ -56,6 +56,7 @@ def test_rows_that_cant_call_are_parked(database: Database, node: RunningNode) -
     assert node.admin("DELETE", f"/subscriptions/{id}").status == 202
 
 
+@pytest.mark.long
 def test_each_row_calls_once_while_all_die(
     database: Database, service: str, tmp_path: Path
 ) -> None:
@@ -92,6 +93,7 @@ def test_each_row_calls_once_while_all_die(
     node.stop()
 
 
+@pytest.mark.long
 def test_each_row_calls_once_although_the_disk_is_lost(
     database: Database, service: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,7 +104,7 @@ def _measure(node: RunningNode) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_callers_get_the_statuses_of_the_table(
     closed_node: RunningNode, pytestconfig: pytest.Config
 ) -> None:

@@ -67,7 +67,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     server.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_handler_of_another_sdk_waits_for_its_turn(server: Server, tmp_path: Path) -> None:
     port = free_port()
     command = [sys.executable, "-m", "hypercorn", "-b", f"127.0.0.1:{port}", "taker:app"]

@@ -416,6 +416,7 @@ def test_missing_credentials_and_libraries_are_reported(
     assert api.calls == []
 
 
+@pytest.mark.long
 def test_restate_command_line_with_functions(
     api: LambdaApi, world: RunningNode, tmp_path: Path
 ) -> None:

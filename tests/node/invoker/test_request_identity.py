@@ -302,7 +302,7 @@ Sdk = Callable[[str], AbstractContextManager[str]]
 SDKS = [(python, "Signed"), (typescript, "SignedTs")]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("service", "name"), SDKS, ids=["python", "typescript"])
 @pytest.mark.parametrize("mount", ["", "/some/base?x=1"], ids=["root", "mounted"])
 def test_sdk_accepts_signed_requests(

@@ -280,7 +280,7 @@ def test_drop_partial_deletes_only_incomplete_tables() -> None:
     on_sim(check)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_cancelled_download_must_be_repeated() -> None:
     """The download is cancelled at every step, while earlier changes are not flushed yet."""
 

@@ -134,7 +134,7 @@ def _between(times: Times, start: datetime, end: datetime) -> list[int]:
     return forward
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_texts_of_strangers_are_read_or_refused() -> None:
     """Expressions of random pieces give times in order, or a message."""
     dice = random.Random(7)

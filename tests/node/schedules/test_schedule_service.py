@@ -139,7 +139,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
     server.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_handlers_of_other_sdks_change_schedules_but_clients_do_not(
     server: Server, tmp_path: Path
 ) -> None:

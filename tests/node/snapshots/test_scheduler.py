@@ -49,7 +49,7 @@ def test_unchanged_partitions_are_not_uploaded() -> None:
     play(body)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_sets_are_due_by_records() -> None:
     async def body(harness: SchedulerHarness) -> None:
         scheduler = await harness.open(SnapshotPolicy(interval_ms=None, records=2))

@@ -10,7 +10,7 @@ from perdure.node.config.stream_settings import StreamsConfig
 LIMIT = 64 * 1024
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "count"), [(LIMIT // 4, 12), (1, 2_100)])
 def test_full_stream_stays_close_to_its_limit(tmp_path, size, count):
     streams = StreamsConfig(bytes_max=LIMIT, keep=StreamKeep.LATEST)

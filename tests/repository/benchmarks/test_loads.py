@@ -54,6 +54,7 @@ def test_calls_past_the_deadline_count_as_failures(server: PerdureUp) -> None:
     assert (outcome.failures, outcome.statuses) == (1, {0: 1})
 
 
+@pytest.mark.long
 def test_queued_tasks_wait_for_the_drain(tmp_path: Path) -> None:
     system = PerdureQueue(tmp_path)
     try:

@@ -28,6 +28,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.long
 def test_a_blocking_step_is_reported_once_as_a_stall_of_the_worker(tmp_path) -> None:
     program = tmp_path / "blocking.py"
     program.write_text(PROGRAM.read_text() + SPIN)

@@ -57,7 +57,7 @@ def test_invalid_name_is_rejected(host: str) -> None:
         where.using(host=host)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
     program = tmp_path / "machines.py"
     program.write_text(PROGRAM)
@@ -139,7 +139,7 @@ def test_embedded_engine_stands_in_for_every_host() -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_call_to_a_service_at_an_address_is_rejected(tmp_path: Path) -> None:
     program, port = tmp_path / "machines.py", free_port()
     program.write_text(PROGRAM)

@@ -142,7 +142,7 @@ def test_failed_step_leaves_nothing(durable: Durable) -> None:
     assert (len(calls), read("item")) == (2, ["milk"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_violated_constraint_of_the_user_is_no_earlier_try(durable: Durable) -> None:
     assert durable.run(buy, "tea").result == 1
     with pytest.raises(Stuck, match="UNIQUE constraint failed"):
@@ -234,7 +234,7 @@ def test_session_of_a_shared_resource(durable: Durable) -> None:
     assert (read("item"), len(read("id", "perdure_steps"))) == (["tea"], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_missing_table_is_explained(durable: Durable) -> None:
     with closing(connect()) as db:
         db.execute("drop table perdure_steps")
@@ -385,7 +385,7 @@ def test_wrong_connections_are_refused() -> None:
             asyncio.run(step(once=maker)(function)())  # type: ignore[call-overload]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_kills_between_commit_and_record() -> None:
     command = [sys.executable, "-m", "tests.sdk.once_crashes", "sqlite3", "--kills", "12"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)

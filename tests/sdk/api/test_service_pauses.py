@@ -91,7 +91,7 @@ def services(node: Server, *arguments: str) -> str:
     return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
     program, sent = tmp_path / "mail.py", tmp_path / "sent"
     program.write_text(PROGRAM)
@@ -131,7 +131,7 @@ def test_pause_outlasts_a_crash_and_a_deploy(tmp_path: Path) -> None:
             assert sorted(sent.read_text().split()) == ["a-1", "a-2", "b-1", "b-2"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_worker_holds_back_steps_that_are_queued_or_backing_off(tmp_path: Path) -> None:
     program, sent, count = tmp_path / "mail.py", tmp_path / "sent", 400  # more than its threads
     program.write_text(PROGRAM)

@@ -11,7 +11,7 @@ from tests.sdk.connected_processes import Server, server, worker_on_host
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 PROGRAM = """
 import os

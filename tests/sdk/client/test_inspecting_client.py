@@ -73,6 +73,7 @@ def values_of(inspection):
     return [argument.value for each in inspection.commands for argument in each.arguments]
 
 
+@pytest.mark.long
 def test_report_has_arguments_and_stack_and_runs_no_step():
     with Embedded(None, desk) as engine:
         charged.clear()
@@ -100,6 +101,7 @@ def test_fixture_can_inspect(durable):
     assert values_of(started.inspect()) == ["'4242'"]
 
 
+@pytest.mark.long
 def test_endless_replay_is_stopped_and_concurrent_ones_are_limited(monkeypatch):
     monkeypatch.setattr(limits, "INSPECTION_REPLAY_MS", 3000)  # all three must arrive by then
     with Embedded(None, desk) as engine, ThreadPoolExecutor(3) as threads:
@@ -137,6 +139,7 @@ def test_missing_parts_of_the_history_are_explained():
         assert refusal_of(started).code == 404
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("policy", "variable", "own_process", "open_port"),
     [
@@ -167,6 +170,7 @@ def test_unknown_policy_is_rejected(monkeypatch):
         App(desk)
 
 
+@pytest.mark.long
 def test_codec_encrypts_the_report():
     app = App(desk, codec=AesGcmCodec({"one": bytes(32)}), inspection="open")
     embedded = Embedded(None, app, admin="127.0.0.1:0")

@@ -77,6 +77,7 @@ def test_commands_agree_with_the_bindings(command: Command, message: Message) ->
     assert sorted(wire.fields(message.SerializeToString())) == sorted(wire.fields(command.payload))
 
 
+@pytest.mark.long
 @given(
     code=st.integers(0, 65_535),
     message=st.text(),

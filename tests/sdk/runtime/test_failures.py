@@ -379,7 +379,7 @@ async def ask_wrongly() -> None:
     raise ValueError("<html>" * 7_000_000)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_text_of_an_error_is_cut() -> None:
     """The server would refuse the message otherwise, and each try would end the same way."""
     failure = run(ask, cut=0, close=0).failure.message

@@ -29,7 +29,7 @@ def test_random_histories_replay(version: int) -> None:
     assert attempts > 2 * _SEEDS, "the histories were not interrupted"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_histories_replay_in_another_process_with_other_hashes(tmp_path: Path) -> None:
     file = tmp_path / "journals.json"
     found = list[Any]()

@@ -37,7 +37,7 @@ def test_every_saga_compensates_after_its_calls_have_ended(seed: int) -> None:
     assert has_timeouts(seed) or not saga_program.owed
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("recording", _RECORDINGS, ids=lambda path: path.name)
 @pytest.mark.parametrize("half", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_earlier_journals_continue_from_every_entry(recording: Path, half: int) -> None:

@@ -75,7 +75,7 @@ async def sell(item, *, fails):
         await signal("shipped", str)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("recording", _RECORDINGS, ids=lambda path: path.name)
 def test_random_faulty_programs(recording):
     for earlier in read_recording(recording):

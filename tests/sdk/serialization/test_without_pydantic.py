@@ -191,7 +191,7 @@ def test_inbox(durable):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_program_runs_without_pydantic(tmp_path):
     (tmp_path / "test_inbox.py").write_text(_PROGRAM)
     options = ["-q", "--disable-plugin-autoload", "-p", "perdure.embed.testing.plugin"]
@@ -306,6 +306,6 @@ def find_disagreements(seed):
                 yield hint, method, argument, *outcomes
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_random_unions_agree_with_pydantic():
     assert [(seed, *each) for seed in range(200) for each in find_disagreements(seed)] == []

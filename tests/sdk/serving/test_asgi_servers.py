@@ -65,7 +65,7 @@ def _serving(command: list[str], folder: Path, port: int) -> Iterator["subproces
             process.terminate()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("server", _SERVERS)
 @pytest.mark.parametrize(("app", "path"), [("program:app", ""), ("program:site", "/durable")])
 def test_asgi_server(tmp_path: Path, server: str, app: str, path: str) -> None:

@@ -14,6 +14,7 @@ from perdure.node.workers import connections
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_handlers_are_called_over_connections_that_they_opened(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, connected(write_program(tmp_path), node.ingress_url):
         with ThreadPoolExecutor(20) as threads:
@@ -25,6 +26,7 @@ def test_handlers_are_called_over_connections_that_they_opened(tmp_path: Path) -
     assert len(ledger(tmp_path)) == 400
 
 
+@pytest.mark.long
 def test_kill_of_either_side_loses_and_repeats_nothing(tmp_path: Path) -> None:
     program = write_program(tmp_path)
     with server(tmp_path / "data") as node, ThreadPoolExecutor(1) as thread:
@@ -45,6 +47,7 @@ def test_kill_of_either_side_loses_and_repeats_nothing(tmp_path: Path) -> None:
     assert ledger(tmp_path) == ["4242", "4242 again"]
 
 
+@pytest.mark.long
 def test_calls_wait_uncounted_for_a_process(tmp_path: Path) -> None:
     program = write_program(tmp_path)
     with server(tmp_path / "data") as node, ThreadPoolExecutor(1) as thread:
@@ -59,6 +62,7 @@ def test_calls_wait_uncounted_for_a_process(tmp_path: Path) -> None:
             assert result.result(60) == "v1"
 
 
+@pytest.mark.long
 def test_new_calls_go_to_the_newest_version_with_a_process(tmp_path: Path) -> None:
     old, new = (write_program(tmp_path / name, name) for name in _folders(tmp_path, "v1", "v2"))
     with server(tmp_path / "data") as node:
@@ -72,6 +76,7 @@ def test_new_calls_go_to_the_newest_version_with_a_process(tmp_path: Path) -> No
             wait_for(lambda: node.call("Shop/version"), lambda found: found == "v1")
 
 
+@pytest.mark.long
 def test_a_new_version_continues_what_the_old_one_has_begun(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, ThreadPoolExecutor(1) as thread:
         with connected(write_program(tmp_path), node.ingress_url) as process:
@@ -85,6 +90,7 @@ def test_a_new_version_continues_what_the_old_one_has_begun(tmp_path: Path) -> N
     assert ledger(tmp_path) == ["7", "7 again"]
 
 
+@pytest.mark.long
 def test_what_does_not_fit_new_code_waits_for_code_that_fits(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, ThreadPoolExecutor(1) as thread:
         with connected(write_program(tmp_path), node.ingress_url) as process:
@@ -108,6 +114,7 @@ def test_what_does_not_fit_new_code_waits_for_code_that_fits(tmp_path: Path) -> 
     assert ledger(tmp_path) == ["7", "7 again"]
 
 
+@pytest.mark.long
 def test_a_program_that_imports_handlers_takes_nothing_over(tmp_path: Path) -> None:
     shop = write_program(tmp_path)
     (tmp_path / "mail.py").write_text(
@@ -182,6 +189,7 @@ def _folders(folder: Path, *names: str) -> list[str]:
     return list(names)
 
 
+@pytest.mark.long
 def test_schedules_follow_a_renamed_service_and_its_rollback(tmp_path: Path) -> None:
     def scheduled() -> list[str]:
         return [each["name"] for each in node.admin("GET", "perdure/schedules")["schedules"]]

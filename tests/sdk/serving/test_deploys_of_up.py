@@ -11,7 +11,7 @@ import pytest
 from tests.sdk.connected_processes import Server, ledger, write_program
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 from pathlib import Path

@@ -155,6 +155,7 @@ def test_memory_is_limited_and_a_crash_is_reported(load):
         inspect(program)
 
 
+@pytest.mark.long
 def test_slow_import_continues_for_the_next_request_until_the_end(load, tmp_path, monkeypatch):
     program = load("""
         if is_inspecting:
@@ -197,6 +198,7 @@ def test_import_cannot_start_an_engine(load):
     assert value_of(inspection) == "'tea'"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("condition", ["__name__ == '__main__'", "True"])
 def test_script_is_imported_only_if_it_has_a_guard(tmp_path, condition):
     script = f"""

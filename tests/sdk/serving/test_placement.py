@@ -54,7 +54,7 @@ def test_long_selections_have_short_and_distinct_versions() -> None:
     assert [len(each) for each in versions] == [128, 128]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_calls_wait_for_a_worker_with_their_service(tmp_path: Path, program: Path) -> None:
     with server(tmp_path / "data") as node, connected(program, node.ingress_url, "--only=Cpu"):
         sent = node.call("Cpu/both/send")["invocationId"]
@@ -66,7 +66,7 @@ def test_calls_wait_for_a_worker_with_their_service(tmp_path: Path, program: Pat
             assert node.call("Cpu/both") == ["--only=Cpu", "--only=Gpu"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_limited_key_serves_its_part_of_a_program(tmp_path: Path, program: Path) -> None:
     node = Server(tmp_path / "data", str(program), "--processes", "1", "--only", "Cpu")
     node.start()

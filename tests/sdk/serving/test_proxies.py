@@ -230,6 +230,7 @@ def test_worker_replaces_a_connection_that_has_gone_silent(
     asyncio.run(check())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["C#", "long" * 30], ids=["special", "long"])
 def test_local_workers_survive_the_deletion_of_the_socket(
     name: str, monkeypatch: pytest.MonkeyPatch

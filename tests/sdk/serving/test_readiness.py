@@ -29,7 +29,7 @@ def probe(port, path="/ready"):
             return response.status
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_are_ready_only_while_their_key_is_accepted(tmp_path, monkeypatch, request):
     monkeypatch.setattr(connections, "CONNECTED_CHECK_MS", 200)
     node, port, token = RunningNode(tmp_path / "data"), free_port(), tmp_path / "token"

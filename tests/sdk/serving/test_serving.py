@@ -99,7 +99,7 @@ async def _until_steps_run(program: Path, count: int) -> None:
     await until(lambda: len(_ledger(program)) >= count)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_share_the_work(program: Path) -> None:
     async def work(url: str) -> None:
         async with _engine(program.parent, url) as engine:
@@ -117,7 +117,7 @@ def test_workers_share_the_work(program: Path) -> None:
     assert max(shares.values()) <= 1.5 * 200 / 4
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_sigterm_loses_nothing(program: Path, workers: str) -> None:
     options = ("--port", str(free_port()), "--workers", workers)

@@ -87,7 +87,7 @@ def _order(url: str, card: int) -> int:
         return found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_serve_handlers_when_the_server_is_there(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, _serving_before(node, tmp_path) as url:
         wait_for(lambda: node.admin("GET", "deployments")["deployments"], bool)
@@ -165,7 +165,7 @@ def test_mistakes_are_errors_at_the_start(monkeypatch: pytest.MonkeyPatch) -> No
         perdure.connected()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_nothing_is_left_after_the_block() -> None:
     async def serve() -> int:
         async with perdure.connected(letters, url=f"http://127.0.0.1:{free_port()}"):

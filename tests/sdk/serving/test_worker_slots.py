@@ -108,7 +108,7 @@ def await_waiting(node: Server, service: str, count: int) -> None:
     wait_for(read, lambda found: found == [f"{count}.0"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_backlog_waits_in_the_server_and_runs_by_urgency(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, connected(write(tmp_path), node.ingress_url):
         node.call("Gpu/nap/send", None)  # holds no slot
@@ -130,7 +130,7 @@ def test_backlog_waits_in_the_server_and_runs_by_urgency(tmp_path: Path) -> None
         await_waiting(node, "Gpu", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_new_worker_takes_what_is_waiting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PERDURE_CONCURRENCY", "2")
     program = write(tmp_path)
@@ -146,7 +146,7 @@ def test_new_worker_takes_what_is_waiting(tmp_path: Path, monkeypatch: pytest.Mo
             started(tmp_path, 6)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("concurrency", "limit"), [(1, "service Gpu"), (None, "the thread pool")])
 def test_new_worker_takes_a_step_that_waits_in_a_full_one(
     tmp_path: Path, concurrency: int | None, limit: str
@@ -170,7 +170,7 @@ def test_new_worker_takes_a_step_that_waits_in_a_full_one(
             await_waiting(node, "Gpu", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_backlog_keeps_waiting_when_the_only_worker_is_replaced(tmp_path: Path) -> None:
     with server(tmp_path / "data") as node, connected(write(tmp_path), node.ingress_url):
         for number in range(3):

@@ -102,6 +102,7 @@ def test_new_interpreter_is_started_where_forks_are_unsafe(durable, load, monkey
     assert (parent, importer) == (os.getpid(), pid)
 
 
+@pytest.mark.long
 def test_attempt_inherits_the_present_state_of_the_worker(durable, load, monkeypatch, tmp_path):
     handler = make_handler(
         load("""
@@ -124,6 +125,7 @@ def test_attempt_inherits_the_present_state_of_the_worker(durable, load, monkeyp
         os.umask(before)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM"])
 def test_attempt_survives_the_prepared_process_and_the_next_gets_another(durable, load, name):
     work = load(f"""
@@ -156,6 +158,7 @@ def test_orphaned_attempt_is_still_killed_at_its_timeout(durable, load, tmp_path
     assert not stat or b") Z " in stat
 
 
+@pytest.mark.long
 def test_request_to_a_dying_prepared_process_is_repeated(durable, load):
     work = load(IDENTIFY)
 
@@ -175,6 +178,7 @@ def test_request_to_a_dying_prepared_process_is_repeated(durable, load):
     assert first != second
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
@@ -199,6 +203,7 @@ def test_failed_import_is_reported_and_repeated(durable, load, tmp_path, stateme
     assert durable.run(handler).result == []
 
 
+@pytest.mark.long
 def test_import_with_leftovers_is_repeated_for_each_attempt(durable, load, caplog):
     leftovers = """
     if not IS_WORKER:

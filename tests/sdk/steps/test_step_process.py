@@ -196,6 +196,7 @@ def is_alive(pid):
     return state.stdout.strip()[:1] not in ("", "Z")
 
 
+@pytest.mark.long
 def test_function_runs_in_another_process(durable):
     result = run(durable, double, Size(2)).result
     assert result.startswith("Size(width=4") and f"pid={os.getpid()})" not in result
@@ -265,6 +266,7 @@ def test_crash_is_reported_with_its_signal(durable):
         _ = run(durable, crash).result
 
 
+@pytest.mark.long
 def test_failure_is_logged_with_its_line_and_a_readable_traceback(durable, caplog, monkeypatch):
     monkeypatch.setattr("perdure.sdk.runtime.failures._counts", {})
     monkeypatch.setattr("perdure.sdk.own_log.log.handlers", [caplog.handler])
@@ -368,6 +370,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 def test_step_of_a_script_does_not_rerun_its_main_block(tmp_path):
     (tmp_path / "sums.py").write_text(SCRIPT)
     done = subprocess.run(

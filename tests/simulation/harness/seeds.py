@@ -10,10 +10,9 @@ import pytest
 
 # `make test` runs one in this many seeds of each simulation, and none of the costliest ones.
 _SMOKE_SHARE = 32
-# Every run of CI includes one in this many, and `make test-slow` runs the rest.
-_CI_SHARE = 5
-# Some simulations alternate between a single node and a cluster.
-_CI_SEEDS_MIN = 2
+# `make test-all` runs as many again, but at least two: some simulations alternate between a single
+# node and a cluster. `make long-simulation` runs the rest.
+_FIRST_BATCH_MIN = 2
 
 
 def chosen(share: int = 1) -> range:
@@ -27,28 +26,26 @@ def chosen(share: int = 1) -> range:
 def batches(seeds: range, size: int) -> list[Any]:
     """Splits seeds into test parameters of at most ``size`` seeds each.
 
-    If there are enough seeds, the first batch is a small sample with the marker ``smoke``. The
-    batches that the default CI run leaves out have the marker ``long``.
+    If there are enough seeds, a small sample has the marker ``smoke``. The next batch is named so
+    that ``tests/support/essential.txt`` can refer to it, and the rest have the marker ``long``.
     """
     smoke_end = min(size, len(seeds) // _SMOKE_SHARE)
-    ci_end = _count_for_ci(seeds)
-    parts = (
-        (seeds[:smoke_end], [pytest.mark.smoke]),
-        (seeds[smoke_end:ci_end], []),
-        (seeds[ci_end:], [pytest.mark.long]),
-    )
-    return [
-        pytest.param(part[start : start + size], marks=marks)
-        for part, marks in parts
-        for start in range(0, len(part), size)
+    first_end = smoke_end + min(size, max(smoke_end, _FIRST_BATCH_MIN))
+    rest = (seeds[start : start + size] for start in range(first_end, len(seeds), size))
+    parameters = [
+        pytest.param(seeds[:smoke_end], marks=pytest.mark.smoke),
+        pytest.param(seeds[smoke_end:first_end], id="first-batch"),
+        *(pytest.param(batch, marks=pytest.mark.long) for batch in rest),
     ]
+    return [each for each in parameters if each.values[0]]
 
 
 def one_by_one(seeds: range) -> list[Any]:
-    """Returns a test parameter for each seed, with the same ``long`` markers as ``batches``."""
-    ci_end = _count_for_ci(seeds)
-    rest = (pytest.param(seed, marks=pytest.mark.long) for seed in seeds[ci_end:])
-    return [*seeds[:ci_end], *rest]
+    """Like ``batches``, but with a parameter for each seed, and without a sample."""
+    return [
+        *(pytest.param(seed, id=f"first-batch-{seed}") for seed in seeds[:_FIRST_BATCH_MIN]),
+        *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds[_FIRST_BATCH_MIN:]),
+    ]
 
 
 @contextmanager
@@ -59,7 +56,3 @@ def repeatable(seed: int) -> Generator[None]:
     except BaseException as failure:
         failure.add_note(f"repeat with: SEED={seed} make sim")
         raise
-
-
-def _count_for_ci(seeds: range) -> int:
-    return max(_CI_SEEDS_MIN, len(seeds) // _CI_SHARE)

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from tests.system.containers import lab
-from tests.system.containers.composed import run_compose
+from tests.system.containers.composed import run_compose, run_recipe
 from tests.system.containers.deployed import run_kubernetes
 from tests.system.containers.engine import DOCKER, PODMAN, prepare_podman, start_docker
 from tests.system.containers.images import make_images
@@ -20,7 +20,7 @@ from tests.system.process.previous_release import PREVIOUS_RELEASE, RELEASE_COMM
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.system.containers", description=__doc__)
-    parser.add_argument("test", choices=("compose", "kubernetes"))
+    parser.add_argument("test", choices=("compose", "recipe", "kubernetes"))
     engines = {engine.compose: engine for engine in (DOCKER, PODMAN)}
     parser.add_argument(
         "--compose", choices=engines, default=DOCKER.compose, help="what runs the compose file"
@@ -34,7 +34,7 @@ def main() -> int:
     options = parser.parse_args()
     began = time.monotonic()
     on_kubernetes = options.test == "kubernetes"
-    engine = DOCKER if on_kubernetes else engines[options.compose]
+    engine = engines[options.compose] if options.test == "compose" else DOCKER
     try:
         in_lab = on_kubernetes or engine is PODMAN or not engine.is_running()
         if in_lab and not options.inside:
@@ -55,6 +55,8 @@ def main() -> int:
         logs = Path(tempfile.mkdtemp(prefix=f"perdure-{options.test}-"))
         if on_kubernetes:
             run_kubernetes(logs)
+        elif options.test == "recipe":
+            run_recipe(logs)
         else:
             run_compose(engine, logs, options.previous)
         shutil.rmtree(logs)

@@ -1,4 +1,4 @@
-"""Runs deploy/compose.yaml under load (a crash, an upgrade, a restore), then the README's shop."""
+"""Runs deploy/compose.yaml under load (a crash, an upgrade, a restore), and the README's shop."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from tests.support.polling import wait_for
 from tests.system.containers.calls import Address, Calls
 from tests.system.containers.engine import DOCKER, Engine
 from tests.system.containers.lab import output, preparing, run, say
-from tests.system.containers.recipe import read_recipe
+from tests.system.containers.recipe import Recipe, read_recipe
 from tools.repository import ROOT
 
 _FILE = ROOT / "deploy" / "compose.yaml"
@@ -132,8 +132,7 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
     """Does with the compose file what the manual describes, and checks the calls meanwhile."""
     with preparing():  # it was built before, and a checkout may lack it
         former = engine.build_release("perdure:previous", previous) / "deploy" / "compose.yaml"
-    checkout = _copy_checkout(folder / "checkout")
-    engine.build("perdure:present", checkout)
+    engine.build("perdure:present", _copy_checkout(folder / "checkout"))
     run(engine.client, "tag", "perdure:previous", "perdure")
     secret, is_new = _FILE.with_name("cluster.secret"), False
     if not secret.exists():
@@ -150,7 +149,7 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
         stack = _upgrade(stack)
         _replace_volume(stack)
         _restore(stack, folder)
-        stack = _follow_readme(stack, checkout) if engine is DOCKER else _add_node(stack, folder)
+        stack = _add_node(stack, folder)
         _remove_node(stack)
         _stop(stack)
     except BaseException:
@@ -160,6 +159,22 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
         stack.clear()
         if is_new:
             secret.unlink()
+
+
+def run_recipe(folder: Path) -> None:
+    """Runs the README's Compose commands, which require Docker, in a copy of the checkout."""
+    checkout = _copy_checkout(folder / "checkout")
+    recipe = read_recipe()
+    stack = Stack(DOCKER, checkout / recipe.folder / "compose.yaml")
+    try:
+        stack.clear()
+        _follow_readme(recipe, checkout / recipe.folder)
+        _stop(stack)
+    except BaseException:
+        _keep_logs(stack, folder)
+        raise
+    finally:
+        stack.clear()
 
 
 def _copy_checkout(target: Path) -> Path:
@@ -210,13 +225,8 @@ def _replace_volume(stack: Stack) -> None:
         stack.wait_well()
 
 
-def _follow_readme(stack: Stack, checkout: Path) -> Stack:
-    """Starts a new cluster and adds a node. The greeter stays, to provide load in the meantime."""
+def _follow_readme(recipe: Recipe, folder: Path) -> None:
     say("following the README")
-    stack.erase(*_NODES, "store")
-    recipe = read_recipe()
-    folder = checkout / recipe.folder
-    new = Stack(stack.engine, folder / "compose.yaml")
 
     def shell(line: str) -> str:
         say(f"  {line}")
@@ -230,17 +240,13 @@ def _follow_readme(stack: Stack, checkout: Path) -> Stack:
     purchase = shell(recipe.call)
     assert purchase == '"payment 1, 9 left"', purchase
     assert tuple(sorted(_leads())) == _NODES
-    _register_greeter()
-    new.find_addresses()
-    with Calls("at the containers' addresses", lambda: new.addresses):
-        shell(recipe.add_node)
-        wait_for(_has_fourth_node_its_share, what="node-4's share of leaders", timeout=_SECONDS)
+    shell(recipe.add_node)
+    wait_for(_has_fourth_node_its_share, what="node-4's share of leaders", timeout=_SECONDS)
     table = shell(recipe.list_nodes)
     say(f"\n{table}")
     assert "LEADS" in table and "node-4" in table, table
     reserved = HttpClient("http://127.0.0.1:8084").send_json("POST", "/Stock/tea/reserve", 1)
     assert (reserved.status, reserved.body) == (200, b"8"), reserved
-    return new
 
 
 def _leads() -> dict[str, int]:
@@ -256,7 +262,7 @@ def _has_fourth_node_its_share() -> bool:
 
 
 def _add_node(stack: Stack, folder: Path) -> Stack:
-    """Copies a service, as the manual describes. The README's recipe requires Docker."""
+    """Copies a service, as the manual describes."""
     say("adding a fourth node")
     stack.find_addresses()
     document = yaml.safe_load(_FILE.read_text())

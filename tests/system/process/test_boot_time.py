@@ -14,7 +14,7 @@ _SECONDS_MAX = 2.0
 _CPU_SECONDS_MAX = 4.0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_start_after_crash_is_fast(tmp_path: Path) -> None:
     is_full = "CRASH_KILLS" in os.environ
     statistics = asyncio.run(

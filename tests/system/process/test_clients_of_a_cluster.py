@@ -11,7 +11,7 @@ from tests.system.process.cluster import ClusterNode, ClusterServers
 
 from perdure import Client, InvocationPaused, Service, TerminalError
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 from perdure import Retry, Service, signal, step

@@ -105,7 +105,7 @@ def test_cluster_survives_a_killed_node(tmp_path: Path) -> None:
     _check_under_load(tmp_path, ClusterChaos.kill_busiest)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_cluster_survives_loss_of_each_kind_of_node(tmp_path: Path) -> None:
     _check_under_load(
         tmp_path,
@@ -138,7 +138,7 @@ def _check_under_load(tmp_path: Path, *faults: Callable) -> None:
     assert run.statistics.programs > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_registration_returns_when_all_living_nodes_know_it(tmp_path: Path) -> None:
     async def play() -> None:
         cluster = ClusterServers(tmp_path)
@@ -211,7 +211,7 @@ def test_voter_with_unmounted_disk_waits_and_can_return_with_it(tmp_path: Path) 
     asyncio.run(play())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_node_with_wrong_secret_is_rejected(tmp_path: Path) -> None:
     secret, other = tmp_path / "secret", tmp_path / "other"
     secret.write_text("the secret of this cluster")
@@ -236,7 +236,7 @@ def test_node_with_wrong_secret_is_rejected(tmp_path: Path) -> None:
     asyncio.run(play())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_cluster_with_certificates_of_own_authority(tmp_path: Path) -> None:
     files = Authority("ours").issue(tmp_path / "tls", "n.nodes", "all.nodes")
     settings = {

@@ -66,7 +66,7 @@ async def check_node(node: ClusterNode, ids: list[str]) -> None:
         assert [(hit["kind"], hit["service"]) for hit in hits] == [("object", CELL)]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_each_node_answers_for_all(tmp_path: Path) -> None:
     async def play() -> None:
         cluster = ClusterServers(tmp_path)

@@ -27,7 +27,7 @@ from tests.web.proxies import ReverseProxy
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = Path(__file__).with_name("connected_program.py")
 
@@ -137,7 +137,6 @@ def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> Non
     asyncio.run(scenario())
 
 
-@pytest.mark.long
 def test_process_behind_a_load_balancer_serves_all_partitions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with _cluster(tmp_path) as cluster:

@@ -71,7 +71,7 @@ def test_random_programs_survive_kills(options: RunOptions, tmp_path: Path) -> N
     assert statistics.programs > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_kills_at_log_failpoints_lose_nothing(tmp_path: Path) -> None:
     is_full = "CRASH_KILLS" in os.environ
     passes = _ALL_PASSES if is_full else _SLICE_PASSES

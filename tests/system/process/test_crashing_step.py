@@ -13,7 +13,7 @@ from tests.support.server_process import ServerProcess
 from tests.system.process.calls import NoResponse, post_json, request
 from tests.system.process.supervised import supervised
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 PROGRAM = """
 import asyncio, os, signal

@@ -19,7 +19,7 @@ from tools.repository import ROOT
 
 from perdure.proto.cluster import log_pb2, membership_pb2, session_pb2
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 # The cluster has only partition 0, so no leader competes for this segment.
 _SEGMENT = {"partition": 1, "segment": 0}

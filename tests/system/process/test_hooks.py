@@ -12,7 +12,7 @@ from tests.support.ports import free_port
 from tests.support.server_process import ServerProcess
 from tests.system.process.calls import NoResponse, post_json, request
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _ORDERS = 120
 _KILLS = 6

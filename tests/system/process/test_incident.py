@@ -11,7 +11,7 @@ from tests.cli.terminal import Terminal
 from tests.sdk.connected_processes import Server, ledger
 from tests.support.polling import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 import socket

@@ -18,7 +18,7 @@ from tests.support.ports import free_port
 from tests.system.process.calls import NoResponse, Response, post_json, request
 from tests.system.process.cluster import ClusterServers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _LIMITS = {"@model": 4, "@model/a": 2, "@model/b": 2, "@model/c": 2, "acme": 2}
 _RULES = (

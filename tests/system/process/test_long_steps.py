@@ -18,7 +18,7 @@ from tests.system.process.cluster import PARTITIONS, ClusterServers
 
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = Path(__file__).with_name("long_steps_program.py")
 _SHORT_TIMEOUTS = {

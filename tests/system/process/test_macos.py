@@ -10,7 +10,7 @@ from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.processes import EXIT_CONFIGURATION
 from tests.system.process.programs import RUNNER, Program, Sleep, Step
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _COMMAND = (sys.executable, "-m", "tests.system.process.macos")
 

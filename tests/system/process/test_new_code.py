@@ -79,6 +79,7 @@ def write(folder: Path, version: str, addition: str = "") -> Path:
     return program
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "versions",
     [
@@ -139,6 +140,7 @@ def test_each_order_is_carried_out_once(tmp_path: Path, versions: list[str]) -> 
     assert all(count <= 2 * len(versions) for count in repeated.values()), repeated
 
 
+@pytest.mark.long
 def test_a_waiting_caller_does_not_hold_up_new_code(tmp_path: Path) -> None:
     node = Server(tmp_path / "data", str(write(tmp_path, "v0")), "--processes", "1")
     node.start()

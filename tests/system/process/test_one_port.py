@@ -84,6 +84,7 @@ def test_documented_command_needs_no_shell(tmp_path: Path) -> None:
         assert _get(port, "/Shop/version", "POST")[0] == 401
 
 
+@pytest.mark.long
 def test_new_instance_takes_over_when_the_old_one_has_stopped(tmp_path: Path) -> None:
     log, port = tmp_path / "new", free_port()
     with _instance(tmp_path / "old", port) as old:
@@ -95,6 +96,7 @@ def test_new_instance_takes_over_when_the_old_one_has_stopped(tmp_path: Path) ->
             _wait_until_ready(port)
 
 
+@pytest.mark.long
 def test_wait_for_the_lock_ends_with_a_signal_or_the_timeout(tmp_path: Path) -> None:
     log, port = tmp_path / "new", free_port()
     with _instance(tmp_path / "old", port):

@@ -9,7 +9,7 @@ from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.calls import post_json, request
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 import os

@@ -20,7 +20,7 @@ from tests.system.process.backups import check_kept, create_snapshots, perdure
 from tests.system.process.calls import post_json, request
 from tests.system.process.driver import CrashRun, RunOptions, Submission
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _CLIENTS = 6
 
@@ -118,7 +118,6 @@ def test_restored_node_knows_its_callers(run: CrashRun, tmp_path: Path) -> None:
     assert asyncio.run(after(key)) == found
 
 
-@pytest.mark.long
 def test_node_restored_from_s3(tmp_path: Path) -> None:
     with moto_server() as url:
         options = make_bucket(url)

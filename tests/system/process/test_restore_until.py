@@ -17,7 +17,7 @@ from tests.system.process.calls import post_json, request
 
 from perdure.core.timestamps import format_time, parse_time
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 from perdure import Object, handler, state

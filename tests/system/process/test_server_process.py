@@ -103,6 +103,7 @@ def test_connections_leave_file_descriptors_for_the_log(run: CrashRun) -> None:
 # --- Data directory -------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_second_process_on_data_directory_is_refused(run: CrashRun, tmp_path: Path) -> None:
     async def scenario() -> None:
         await run.start()
@@ -118,6 +119,7 @@ def test_second_process_on_data_directory_is_refused(run: CrashRun, tmp_path: Pa
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_lock_is_released_after_kill(server: ServerProcess) -> None:
     async def scenario() -> None:
         server.start()
@@ -129,6 +131,7 @@ def test_lock_is_released_after_kill(server: ServerProcess) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_newer_directory_format_is_refused(server: ServerProcess) -> None:
     make_directory(server)
     marker = server.data / "MARKER"
@@ -139,6 +142,7 @@ def test_newer_directory_format_is_refused(server: ServerProcess) -> None:
     assert contents(server.data) == before
 
 
+@pytest.mark.long
 def test_edited_marker_is_refused(server: ServerProcess) -> None:
     make_directory(server)
     marker = server.data / "MARKER"
@@ -149,6 +153,7 @@ def test_edited_marker_is_refused(server: ServerProcess) -> None:
     assert contents(server.data) == before
 
 
+@pytest.mark.long
 def test_missing_marker_is_refused(server: ServerProcess) -> None:
     make_directory(server)
     (server.data / "MARKER").unlink()
@@ -157,6 +162,7 @@ def test_missing_marker_is_refused(server: ServerProcess) -> None:
     assert contents(server.data) == before
 
 
+@pytest.mark.long
 def test_data_directory_of_another_cluster_is_refused(server: ServerProcess) -> None:
     make_directory(server)
     before = contents(server.data)
@@ -165,6 +171,7 @@ def test_data_directory_of_another_cluster_is_refused(server: ServerProcess) -> 
     assert contents(server.data) == before
 
 
+@pytest.mark.long
 def test_data_directory_of_another_node_is_refused(server: ServerProcess) -> None:
     make_directory(server)
     other = server.data.rename(server.base_dir / "n2")
@@ -188,6 +195,7 @@ def make_directory(server: ServerProcess) -> None:
 # --- Log ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_damaged_log_is_refused_and_unchanged(run: CrashRun) -> None:
     async def write() -> None:
         await run.start()
@@ -255,6 +263,7 @@ def test_sigterm_waits_for_running_requests(run: CrashRun) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_sigterm_during_start(server: ServerProcess) -> None:
     """The lock is the first thing that a boot takes."""
     server.start()
@@ -263,6 +272,7 @@ def test_sigterm_during_start(server: ServerProcess) -> None:
     make_directory(server)
 
 
+@pytest.mark.long
 def test_sigterm_gives_up_waiting_after_shutdown_timeout(run: CrashRun) -> None:
     """The caller gets no response; the invocation goes on after the next start."""
     run.server.environment["PERDURE_SHUTDOWN_TIMEOUT"] = "300ms"
@@ -294,6 +304,7 @@ def test_sigterm_gives_up_waiting_after_shutdown_timeout(run: CrashRun) -> None:
 # --- HostProcess ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["ingress", "admin"])
 def test_error_names_port_in_use(server: ServerProcess, name: str) -> None:
     port = server.ingress_port if name == "ingress" else server.admin_port
@@ -316,6 +327,7 @@ def test_error_names_missing_configuration_file(server: ServerProcess, tmp_path:
 
 if sys.platform == "linux":
 
+    @pytest.mark.long
     def test_full_disk(tmp_path: Path) -> None:
         """In a mount namespace of its own (full_disk.py), with a file system of memory."""
         command = ["unshare", "--map-root-user", "--mount", sys.executable]
@@ -329,6 +341,7 @@ if sys.platform == "linux":
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setting", "tables", "reason"),
     [

@@ -11,7 +11,7 @@ from tests.system.process.calls import post_json, request
 from tests.system.process.cluster import ClusterServers
 from tests.system.process.commands import perdure
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _PROGRAM = """
 import asyncio, itertools

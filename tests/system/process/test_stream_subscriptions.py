@@ -26,7 +26,7 @@ def servers(tmp_path: Path) -> Iterator[ClusterServers]:
     servers.close()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_worker_sees_all_messages(servers: ClusterServers) -> None:
     async def scenario() -> None:
         await servers.wait_healthy()

@@ -111,7 +111,7 @@ class PlainReader(Reader):
         self.is_closed = "stream-closed" in response.headers
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_all_readers_end_with_what_the_handler_has_said(
     servers: ClusterServers, tmp_path: Path
 ) -> None:

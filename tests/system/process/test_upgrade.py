@@ -17,7 +17,7 @@ from tests.system.process.backups import perdure
 from tests.system.process.calls import post_json, request
 from tests.system.process.upgrade_data import UpgradeServices, cluster_settings
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _DEADLINE_SECONDS = 90.0
 ARCHIVES = sorted((Path(__file__).parent / "data").glob("*.tar.xz"))

@@ -46,6 +46,7 @@ SHORT_TIMEOUTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "is_idle"), [("up", False), ("run", True)])
 def test_frozen_worker_is_reported_and_replaced(
     tmp_path: Path, command: str, is_idle: bool

@@ -45,7 +45,7 @@ MUTATIONS = [
         "a retry waits for siblings that keep failing",
         "sdk.runtime.retry_delays.POOLED_SIBLING_WAIT_MS_MAX",
         0,
-        11117,
+        8963,
     ),
     Mutation(
         "a job that keeps failing leaves its pool",
