@@ -2,9 +2,8 @@
 
 Snapshots are taken as a *set*: every partition at the same moment, plus the metadata. One set is
 enough to restore everything. In a cluster, one node coordinates the others
-(``SnapshotCoordinator``). If sets keep failing, each leader snapshots its partitions individually,
-so that new replicas can still be seeded. Object store failures are logged, counted and retried, and
-never affect the partitions.
+(``SnapshotCoordinator``). Object store failures are logged, counted and retried, and never affect
+the partitions.
 
 The destination is in one of four states:
 
@@ -87,8 +86,6 @@ SNAPSHOT_CHECK_MS = 1_000
 # The first set waits this long after all partitions have started. New partitions are still raising
 # their apply version, and a set from before that would be pinned as if for an upgrade.
 SNAPSHOT_FIRST_MS = 3_000
-# After this many intervals without a set, leaders snapshot their partitions individually.
-SNAPSHOT_ALONE_FACTOR = 2
 # How often a node checks for sets that other nodes have taken.
 SNAPSHOT_SETS_READ_MS = 60_000
 # How often a node looks for changed registers, which count towards its lag.
@@ -402,7 +399,6 @@ class SnapshotScheduler:
                     await self._take("due")
             elif self._age_ms(self._sets_read_at) >= SNAPSHOT_SETS_READ_MS:
                 await self._read_sets()
-            await self._take_late_partitions()
 
     async def _create(self) -> SnapshotSet:
         async with self._lock:
@@ -466,7 +462,7 @@ class SnapshotScheduler:
         self._registers_read_at = self._ports.clock.monotonic()
         return False
 
-    def _is_due(self, processor: Processor, policy: SnapshotPolicy | None = None) -> bool:
+    def _is_due(self, processor: Processor) -> bool:
         partition, applied = processor.partition, processor.store.applied_lsn
         latest = self._writer.latest.get(partition)
         archived = latest.newest_lsn if latest is not None else 0
@@ -477,7 +473,7 @@ class SnapshotScheduler:
             since_ms = self._age_ms(self._started_at)
         else:
             since_ms = self._since_ms(latest.retained[0].created_ms)
-        return is_due(policy or self._policy, Progress(applied - archived - announced, since_ms))
+        return is_due(self._policy, Progress(applied - archived - announced, since_ms))
 
     def _is_set_incomplete(self) -> bool:
         """Returns True if a partition has published a snapshot since the last complete set.
@@ -768,34 +764,6 @@ class SnapshotScheduler:
                     f"the snapshot of partition {member.partition} was replaced before the set "
                     "was complete: it will be retried"
                 )
-
-    async def _take_late_partitions(self) -> None:
-        """Takes an individual snapshot of each partition that is long overdue for one.
-
-        This is the fallback for when cluster-wide snapshot sets keep failing.
-        """
-        interval_ms, records = self._policy.interval_ms, self._policy.records
-        late_policy = SnapshotPolicy(
-            interval_ms=interval_ms * SNAPSHOT_ALONE_FACTOR if interval_ms is not None else None,
-            records=records * SNAPSHOT_ALONE_FACTOR if records is not None else None,
-        )
-        late = [item for item in self._ports.processors() if self._is_due(item, late_policy)]
-        for processor in late:
-            if self._writer.is_busy:
-                return
-            self._writer.is_busy = True
-            try:
-                await self._take_partition(processor)
-            finally:
-                self._writer.is_busy = False
-
-    async def _take_partition(self, processor: Processor) -> None:
-        await self._read_sets()
-        held = await take_cut([processor], self._writer.ports.hold)
-        images = await self._writer.copy(held)
-        await self._writer.store(held, images, pinned_by(self._recent))
-        self._taken_at = self._ports.clock.monotonic()
-        log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
     async def _retire_sets(self, series: Series) -> frozenset[str]:
         """Deletes old snapshot sets to make room for a new one.

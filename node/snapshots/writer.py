@@ -60,7 +60,7 @@ class SnapshotWriter:
         self.ports = ports
         # The published snapshots of each partition that this node has led.
         self.latest: dict[int, Latest] = {}
-        self.is_busy = False  # True during a cluster-wide or single-partition snapshot.
+        self.is_busy = False  # True during a cluster-wide snapshot.
         # Returns True while this node has yet to follow a recovery into a new generation.
         self.is_generation_outdated: Callable[[], bool] = lambda: False
         self._loaded_epochs: dict[int, int] = {}
