@@ -239,9 +239,10 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
         PROCESS_GROUPS,
         "How long to retain log records after they become eligible for deletion, so that a "
         "replica can catch up from the log after a short outage. `auto` means 10 minutes in the "
-        "durability modes that use snapshots, and 10 seconds otherwise. Values below 10 seconds "
-        "are treated as 10 seconds. Failovers and restarts reset the delay, so it drops to 10 "
-        "seconds when a node's log exceeds 16 GiB or its disk is full.",
+        "durability mode `snapshot-only`, and 10 seconds in the other modes, which wait for "
+        "replicas anyway. Values below 10 seconds are treated as 10 seconds. Failovers and "
+        "restarts reset the delay, so it drops to 10 seconds when a node's log exceeds 16 GiB or "
+        "its disk is full.",
     )
     log_verify_interval_ms: int | None = setting(
         _DAY_MS,

@@ -134,7 +134,8 @@ def trim_policy(config: Config) -> TrimPolicy:
         )
     delay_ms = config.worker.trim_delay_ms
     if delay_ms is None:
-        delay_ms = TRIM_DELAY_MS if mode in _WITH_SNAPSHOTS else TRIM_NEW_REPLICA_MS
+        # The other modes wait for absent replicas anyway, and every failover restarts the delay.
+        delay_ms = TRIM_DELAY_MS if mode is DurabilityMode.SNAPSHOT else TRIM_NEW_REPLICA_MS
     return TrimPolicy(mode=mode, delay_ms=max(delay_ms, TRIM_NEW_REPLICA_MS))
 
 

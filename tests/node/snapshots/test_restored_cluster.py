@@ -108,7 +108,8 @@ def _config(destination: str | None, mode: DurabilityMode | None, delay_ms: int 
     ("destination", "mode", "delay_ms", "trims_by", "after_ms"),
     [
         (None, None, None, DurabilityMode.REPLICAS, TRIM_NEW_REPLICA_MS),
-        (OLD, None, None, DurabilityMode.BALANCED, TRIM_DELAY_MS),
+        (OLD, None, None, DurabilityMode.BALANCED, TRIM_NEW_REPLICA_MS),
+        (OLD, DurabilityMode.SNAPSHOT, None, DurabilityMode.SNAPSHOT, TRIM_DELAY_MS),
         (OLD, None, 60_000, DurabilityMode.BALANCED, 60_000),
         (OLD, DurabilityMode.REPLICAS, None, DurabilityMode.REPLICAS, TRIM_NEW_REPLICA_MS),
         (OLD, DurabilityMode.BOTH, 0, DurabilityMode.BOTH, TRIM_NEW_REPLICA_MS),
