@@ -44,7 +44,7 @@ def estimate_wait_ms(
         return wait_ms
     if snapshots.interval_ms is None:
         return None
-    return wait_ms + (snapshots.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)
+    return wait_ms + (node.snapshotter.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)
 
 
 def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:

@@ -289,11 +289,12 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Take a snapshot once a partition has accumulated this many records since its last "
         "snapshot.",
     )
-    retain: int = setting(
-        2,
-        count(1, SNAPSHOTS_RETAINED_MAX),
+    retain: int | None = setting(
+        None,
+        optional(count(1, SNAPSHOTS_RETAINED_MAX), "auto"),
         _WRITING,
-        "Number of snapshot sets to retain, besides pinned sets and extra ones from restarts.",
+        "Number of snapshot sets to retain, besides pinned sets and extra ones from restarts. "
+        "`auto` keeps the number that applied to the newest set, which is 2 at first.",
     )
     endpoint_url: str | None = setting(
         None,

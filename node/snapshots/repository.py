@@ -100,6 +100,8 @@ from perdure.storage.object_store import ABSENT, ConditionFailed, Contended, Mat
 
 log = logger("snapshots")
 
+SETS_RETAINED_DEFAULT = 2
+
 T = TypeVar("T")
 _TRIES_MAX = 4
 
@@ -126,11 +128,16 @@ class Upload(msgspec.Struct, frozen=True):
 
 
 class SnapshotRepository:
-    """Manages the snapshots under one key prefix, keeping the newest ``retain`` per partition."""
+    """Manages the snapshots under one key prefix, keeping the newest ``retain`` per partition.
 
-    def __init__(self, ports: RepositoryPorts, owner: SnapshotOwner, retain: int) -> None:
+    If ``retain`` is None, the newest set's limit applies, so a forgotten setting deletes nothing.
+    """
+
+    def __init__(self, ports: RepositoryPorts, owner: SnapshotOwner, retain: int | None) -> None:
         self.owner = owner
-        self.retain = retain
+        self.retain = retain or SETS_RETAINED_DEFAULT
+        self._inherits_retain = retain is None
+        self._newest_name = ""  # A stale listing must not bring back an earlier limit.
         self.doubts = Doubts()
         self._ports = ports
         self._transfers = asyncio.Semaphore(SNAPSHOT_TRANSFERS_MAX)
@@ -367,7 +374,10 @@ class SnapshotRepository:
 
     async def sets(self) -> list[SnapshotSet]:
         """Returns the saved sets, newest first."""
-        return await self._retry(lambda: list(list_sets(self._ports.store, self.owner.fingerprint)))
+        sets = await self.call(lambda store: list(list_sets(store, self.owner.fingerprint)))
+        if self._inherits_retain and sets and sets[0].name > self._newest_name:
+            self._newest_name, self.retain = sets[0].name, sets[0].retain or self.retain
+        return sets
 
     async def delete_set(self, document: SnapshotSet) -> None:
         """Deletes a snapshot set's document, leaving the snapshots that it lists in place."""

@@ -696,6 +696,7 @@ class SnapshotScheduler:
             is_extra=series.is_extra,
             cut_ms=cut.time_ms if cut is not None else None,
             predecessor=await self._describe_predecessor(cut),
+            retain=self.retain,
         )
         await self._health.check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)

@@ -206,6 +206,8 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     # Tells deleted states from those that were never saved. None if no earlier set was known.
     predecessor: Predecessor | None = None
     split_from: SplitSource | None = None
+    # The value of ``snapshots.retain`` that was in effect. None before release 0.10.0.
+    retain: int | None = None
 
     @property
     def name(self) -> str:

@@ -206,3 +206,21 @@ def test_idle_partition_does_not_hold_the_log() -> None:
 
 
 # --- Failures -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("limits", "expected"),
+    [([None], 2), ([4, None], 4), ([4, None, None], 4), ([4, 2], 2), ([4, 3, None], 3)],
+)
+def test_limit_on_sets_is_inherited_unless_it_is_set(limits, expected) -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        first, *later = limits
+        scheduler = await harness.open(retain=first)
+        for _ in range(5):
+            await scheduler.create()
+        for limit in later:
+            scheduler = harness.reopen(retain=limit)
+            await scheduler.create()
+        assert len(scheduler.sets) == expected
+
+    play(body)
