@@ -22,7 +22,7 @@ from perdure.admin.maintenance.pending_features import HeldBack, find_held, find
 from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import View, acting_leader, controller
-from perdure.cluster.protocol.failure_detector import NodeState, Role
+from perdure.cluster.protocol.failure_detector import BackupSettings, NodeState, Role
 from perdure.cluster.protocol.leadership import LeadershipCore, ReplicaState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import (
@@ -42,7 +42,7 @@ from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.modes import as_cluster
-from perdure.node.snapshots.status import BackupStatistics
+from perdure.node.snapshots.status import BackupStatistics, PeriodicStatistics
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
@@ -118,6 +118,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_clock_wrong: bool = False
     # Meaningful only for a dead node.
     silence: Silence = Silence()
+    backup_settings: BackupSettings | None = None
 
 
 class MaintenanceResults(msgspec.Struct, frozen=True):
@@ -148,6 +149,9 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     late_backup: BackupStatistics | None = None
     # True if snapshots fail because the destination belongs to another cluster or copy.
     has_snapshot_conflict: bool = False
+    # None unless a snapshot set is overdue.
+    late_sets: PeriodicStatistics | None = None
+    is_set_required_for_trimming: bool = False
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -305,6 +309,7 @@ def clustered_status(
             clock_error_ms=clocks.error_ms(node),
             is_clock_wrong=clocks.is_wrong(node),
             silence=Silence(plane.outages.silent_ms(node), plane.outages.has_heard(node)),
+            backup_settings=report.backup_settings,
         )
         for node, report in reports.items()
     )

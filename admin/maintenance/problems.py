@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 import perdure
+from perdure.admin.maintenance.backup_problems import backup_problems, backup_setting_problems
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.admin.maintenance.component_problems import part_problems
 from perdure.admin.maintenance.connection_problems import certificate_problems, connection_problems
@@ -68,6 +69,7 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
     if not status.is_single_node:
         detected += [*_of_voters(status), *_of_log_servers(status)]
         detected += [*zone_problems(status), *_of_idle_nodes(status)]
+        detected += backup_setting_problems(status)
     detected += held_back_problems(status.held_back, _of_this_release(status))
     detected += pause_problems(status.findings.handlers)
     # The rest are visible only to this node, so other nodes have to query it.
@@ -75,7 +77,7 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
     own = [*_of_this_node(status, name), *_of_access(status, name), *connection_problems(status)]
     own += link_problems(status)
     own += [*replica_problems(status), *_of_metadata(status), *_of_comparisons(status)]
-    own += [*_of_access_files(status), *certificate_problems(status), *_of_snapshots(status)]
+    own += [*_of_access_files(status), *certificate_problems(status), *backup_problems(status)]
     own += handler_problems(status.findings.handlers, name)
     own += part_problems(status.findings.failing)
     return detected + [
@@ -289,35 +291,6 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
                     "`perdure metadata status`",
                     caused_by=(member.name,),
                 )
-
-
-def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
-    name = status.name_of(status.seen_by)
-    if status.findings.has_snapshot_conflict:
-        yield Problem(
-            Severity.CRITICAL,
-            f"there is a problem with snapshots on {name}: {status.findings.snapshot_failure}",
-            "nothing is backed up until you resolve this conflict (see error SNAP0002)",
-        )
-        return
-    if (backup := status.findings.late_backup) is not None:
-        cause = "the object store is slow or isn't responding"
-        if not backup.has_set:
-            cause = "it is waiting for a new snapshot set"
-        yield Problem(
-            Severity.WARNING,
-            f"the backup of {name} is {format_seconds(backup.lag_ms)} behind: "
-            f"{backup.failure or cause}",
-            "newer changes exist only on this node's disk. The backup catches up automatically; "
-            "if it doesn't, check the destination with `perdure doctor`",
-        )
-    if status.findings.snapshot_failure is not None:
-        yield Problem(
-            Severity.WARNING,
-            f"there is a problem with snapshots on {name}: {status.findings.snapshot_failure}",
-            "check the destination with `perdure doctor`. The node retries automatically; until "
-            "it succeeds, the logs are not trimmed and keep growing",
-        )
 
 
 def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:

@@ -30,7 +30,7 @@ from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.modes import as_cluster
 from perdure.node.snapshots.status import BackupStatistics
 
-# Continuous backup is reported as a problem once an upload is this overdue.
+# A backup is reported as a problem once it is this overdue.
 BACKUP_LATE_MS = 30_000
 
 
@@ -125,6 +125,10 @@ class MaintenanceService:
             find_failing(self._node),
             self._late_backup(),
             has_snapshot_conflict=snapshotter is not None and snapshotter.has_conflict,
+            late_sets=snapshotter.late_sets(BACKUP_LATE_MS) if snapshotter is not None else None,
+            is_set_required_for_trimming=(
+                self._cluster is not None and self._cluster.is_set_required_for_trimming
+            ),
         )
         return read_cluster_status(self._runtime, self._addresses, findings)
 

@@ -30,6 +30,7 @@ from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.contact import Contact, is_flapping
 from perdure.cluster.protocol.controller import acting_leader, choose_successor
 from perdure.cluster.protocol.failure_detector import (
+    BackupSettings,
     FailureDetector,
     NodeChanged,
     NodeState,
@@ -72,11 +73,12 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
     supervisor: Supervisor
     # Creates this node's replica of a partition.
     open_replica: Callable[[int], Replica]
-    # The next four fields are reported to other nodes through gossip.
+    # The next five fields are reported to other nodes through gossip.
     is_disk_unfit: Callable[[], bool] = lambda: False
     busy_percent: Callable[[], int] = lambda: 0
     apply_version: Callable[[], int] = lambda: 1
     is_read_only: bool = False
+    backup_settings: BackupSettings | None = None
     # Called on every tick with the offset from monotonic time to corrected wall time.
     set_time_base: Callable[[int | None], None] = lambda base_ms: None
 
@@ -414,6 +416,7 @@ class ControlPlane:
                 apply_version=ports.apply_version(),
                 busy_percent=ports.busy_percent(),
                 is_read_only=ports.is_read_only,
+                backup_settings=ports.backup_settings,
             )
         )
 

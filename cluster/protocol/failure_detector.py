@@ -92,6 +92,14 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     applied_epoch: int = 0
 
 
+class BackupSettings(msgspec.Struct, frozen=True, array_like=True):
+    """Checksums of the backup settings that all nodes must share. 0 stands for an unset one."""
+
+    destination: int
+    # The key that encrypts new objects.
+    key: int
+
+
 class Report(msgspec.Struct, frozen=True, array_like=True):
     """A status report that is piggybacked on some of a node's heartbeats."""
 
@@ -106,6 +114,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     # The event loop's CPU usage in percent of a core, or 0 if the release doesn't report it.
     busy_percent: int = 0
     is_read_only: bool = False
+    # None if the release doesn't report them.
+    backup_settings: BackupSettings | None = None
 
 
 class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):

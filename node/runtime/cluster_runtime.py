@@ -25,7 +25,7 @@ from perdure.cluster.log.segment_log import LogBatcher
 from perdure.cluster.log.takeover import Takeover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.failure_detector import NodeState, Report
+from perdure.cluster.protocol.failure_detector import BackupSettings, NodeState, Report
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
@@ -33,7 +33,7 @@ from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.segment_recovery import Wait
-from perdure.cluster.protocol.trim_policy import TrimPolicy
+from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import LogDamaged, PartitionUnavailable, PerdureError, StoreUnreadable
@@ -87,6 +87,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_source: SnapshotSource | None = None
     # None if no snapshot destination is configured.
     snapshot_writer: SnapshotWriter | None = None
+    backup_settings: BackupSettings | None = None
     # Called with the node registers whenever they change.
     on_nodes: Callable[[Nodes], None] = lambda _nodes: None
 
@@ -157,6 +158,7 @@ class ClusterRuntime(Runtime):
             busy_percent=lambda: self.gateway.placement.busy_percent,
             apply_version=lambda: self.upgrade.announced_version,
             is_read_only=self._options.is_read_only,
+            backup_settings=cluster.backup_settings,
         )
         self.plane = ControlPlane(cluster.joined, control)
         self._log_mover = LogMover(self.plane, self.log_server, cluster.supervisor)
@@ -323,6 +325,11 @@ class ClusterRuntime(Runtime):
     @property
     def metas(self) -> Mapping[int, PartitionMeta]:
         return self.plane.membership.partitions
+
+    @property
+    def is_set_required_for_trimming(self) -> bool:
+        """True if the logs grow without limit while no snapshot set can be taken."""
+        return self._cluster.trim_policy.mode in (DurabilityMode.SNAPSHOT, DurabilityMode.BOTH)
 
     def statistics(self) -> RuntimeStatistics:
         shared = self._statistics(self._wal)

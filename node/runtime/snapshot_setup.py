@@ -8,6 +8,7 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import unquote, urlsplit
+from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ import perdure
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.register_store import MetadataStore, Registers
+from perdure.cluster.protocol.failure_detector import BackupSettings
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy, SystemEntropy
@@ -266,6 +268,9 @@ class NodeSnapshots:
         if (destination := open_store(config.snapshots)) is not None:
             self._store = OwnGeneration(destination, _owner_of(context.identity))
             self._writer = self._make_writer(self._store, destination.key_id)
+        url = (config.snapshots.destination or "").rstrip("/")
+        key_id = destination.key_id if destination is not None else ""
+        self._settings = BackupSettings(crc32(url.encode()), crc32(key_id.encode()))
 
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
         """Returns a copy of the cluster runtime's dependencies with snapshot support added.
@@ -278,6 +283,7 @@ class NodeSnapshots:
             archived_lsn=self._archived_lsn,
             snapshot_source=self._make_source(),
             snapshot_writer=self._writer,
+            backup_settings=self._settings,
         )
 
     async def begin_run(self, runtime: SingleNodeRuntime, registers: Registers) -> None:

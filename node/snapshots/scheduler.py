@@ -188,6 +188,7 @@ class SnapshotScheduler:
         self._failures = 0
         self._last_failure: str | None = None
         self._sets_taken = 0
+        self._is_scheduling = False  # A read-only copy never calls ``run``.
         self._lock = asyncio.Lock()
         self._requests: set[asyncio.Task[SnapshotSet]] = set()
 
@@ -195,6 +196,7 @@ class SnapshotScheduler:
 
     async def run(self) -> None:
         """Takes snapshots when they are due, until cancelled."""
+        self._is_scheduling = True
         if self._ports.backup is None:
             await asyncio.sleep(self._ports.entropy.jitter(SNAPSHOT_CHECK_MS) / 1000)
         while True:
@@ -369,6 +371,17 @@ class SnapshotScheduler:
         """
         failure = self._last_failure if self._tested_at is None else None
         return self._fault or failure or self._health.damage
+
+    def late_sets(self, grace_ms: int) -> PeriodicStatistics | None:
+        """Returns the lag of the sets if it exceeds two intervals and ``grace_ms``."""
+        lag, coordinator = self._measure_lag(), self._ports.coordinator
+        if lag is None or lag.interval_ms is None or not self._is_scheduling:
+            return None
+        if coordinator is not None and not coordinator.is_responsible:
+            grace_ms += SNAPSHOT_SETS_READ_MS
+        # After a start, the lag includes the time for which the node was idle or down.
+        waited_ms = min(lag.lag_ms, self._age_ms(self._started_at))
+        return lag if waited_ms > 2 * lag.interval_ms + grace_ms else None
 
     async def aclose(self) -> None:
         """Cancels any on-demand snapshots. Their unpublished uploads are deleted later."""

@@ -78,7 +78,7 @@ class Writer(_message.Message):
     def __init__(self, node: _Optional[int] = ..., generation: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent", "is_read_only")
+    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent", "is_read_only", "backup_settings")
     LOOP_LAG_MS_FIELD_NUMBER: _ClassVar[int]
     IS_DISK_UNFIT_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +86,7 @@ class Report(_message.Message):
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     BUSY_PERCENT_FIELD_NUMBER: _ClassVar[int]
     IS_READ_ONLY_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     loop_lag_ms: int
     is_disk_unfit: bool
     replicas: _containers.RepeatedCompositeFieldContainer[ReplicaReport]
@@ -93,7 +94,16 @@ class Report(_message.Message):
     clock_ms: int
     busy_percent: int
     is_read_only: bool
-    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ...) -> None: ...
+    backup_settings: BackupSettings
+    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ..., backup_settings: _Optional[_Union[BackupSettings, _Mapping]] = ...) -> None: ...
+
+class BackupSettings(_message.Message):
+    __slots__ = ("destination", "key")
+    DESTINATION_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    destination: int
+    key: int
+    def __init__(self, destination: _Optional[int] = ..., key: _Optional[int] = ...) -> None: ...
 
 class ReplicaReport(_message.Message):
     __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch")

@@ -224,3 +224,22 @@ def test_limit_on_sets_is_inherited_unless_it_is_set(limits, expected) -> None:
         assert len(scheduler.sets) == expected
 
     play(body)
+
+
+def test_set_that_hangs_becomes_overdue() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        scheduler = await harness.open(SnapshotPolicy(interval_ms=5_000, records=None))
+        running = asyncio.ensure_future(scheduler.run())
+        await asyncio.sleep(60)
+        assert scheduler.late_sets(10_000) is None, "an idle node needs no sets"
+        harness.copy_thread.hang()
+        await harness.work()
+        await asyncio.sleep(21)
+        assert scheduler.problem is None
+        assert scheduler.late_sets(10_000).lag_ms > 20_000
+        harness.copy_thread.resume()
+        await asyncio.sleep(10)
+        assert scheduler.late_sets(10_000) is None
+        running.cancel()
+
+    play(body)
