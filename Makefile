@@ -211,9 +211,9 @@ kubernetes: install  ## Test docs/kubernetes.md on a real cluster under load; ne
 sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a single one).
 	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/simulation
 
-sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM (PERMANENT=1 leaves links broken).
+sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM (PERMANENT=1 leaves links broken, BACKUP=1 adds continuous backup).
 	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation.harness.cluster.cluster_run --seeds $(SEEDS) \
-		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent)
+		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent) $(if $(BACKUP),--backup)
 
 histories: install  ## Run and replay SEEDS random programs on the SDK's event loop, starting at seed FROM.
 	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)

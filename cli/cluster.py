@@ -176,10 +176,6 @@ def promote(loaded: ResolvedConfig, undo: bool, as_json: bool) -> None:
         f"{config.node_name} will be the first node of a cluster. Now start {members}. The "
         "cluster forms once all of them are running; until then, you can cancel with --undo."
     )
-    print_message(
-        "Continuous backup, if you use it, ends here. A cluster only takes snapshot sets, so a "
-        "restore loses the work since the last one (see snapshots.interval)."
-    )
 
 
 @cluster.command()

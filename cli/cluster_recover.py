@@ -208,9 +208,9 @@ async def _describe_newest_set(config: Config) -> str:
     if newest is None:
         return ""
     return (
-        f"the newest snapshot set was taken at {format_time(newest.created_ms)}. If the survivors "
-        "were already down or cut off by then, restoring it would lose less data. The recovery "
-        "checks this once they have restarted"
+        f"the newest snapshot set was taken at {format_time(newest.created_ms)}, and continuous "
+        "backup may have saved later changes. If the survivors were already down or cut off by "
+        "then, a restore would lose less data. The recovery checks this once they have restarted"
     )
 
 

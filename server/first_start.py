@@ -55,10 +55,8 @@ async def prepare_single_node(config: Config, on_progress: Callable[[str], None]
 
 
 def _restore(config: Config, on_progress: Callable[[str], None]) -> None:
-    from perdure.admin.api.http.json_types import format_time
-    from perdure.node.runtime.restore_setup import plan_restore
+    from perdure.node.runtime.restore_setup import SelectedIncrements, plan_restore
     from perdure.node.snapshots.restore import Target, restore
-    from perdure.node.snapshots.restore_loss import describe_gaps, open_tail
 
     backup, takeover = plan_restore(config)
     document, folder = backup.document, config.base_dir / config.node_name
@@ -73,16 +71,6 @@ def _restore(config: Config, on_progress: Callable[[str], None]) -> None:
     target = Target(
         folder=folder, cluster=config.cluster_name, node=config.node_name, takeover=takeover
     )
-    if config.cluster.restore_set is not None and backup.tail is None:
-        restore(backup.store, document, target, SystemEntropy(), report)
-        return
-    tail = open_tail(backup)
-    increments = tail.read(
-        lambda done: on_progress(f"restoring {document.name}: {done} done"),
-        accepts_loss=config.cluster.restore_discard == document.name,
-    )
-    restore(backup.store, document, target, SystemEntropy(), report, increments)
-    gaps, reached = describe_gaps(backup, tail), format_time(tail.recovery_ms)
-    log.report("node.restored", recovery_point=reached, is_final=tail.is_final and not gaps)
-    for gap in gaps:
-        log.warning("snapshots.restore.incomplete", reason=gap)
+    increments = SelectedIncrements(config, backup)
+    restore(backup.store, document, target, SystemEntropy(), report, increments.read(on_progress))
+    increments.report()

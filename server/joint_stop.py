@@ -56,6 +56,10 @@ class JointStop:
         """Announces that the whole machine is stopping. ``grace_s`` is the time for its workers."""
         self._deadline[0] = self._clock.monotonic() + grace_s + self._timeout_s
 
+    @property
+    def has_begun(self) -> bool:
+        return bool(self._deadline[0])
+
     def mark_exited(self, name: str) -> None:
         self._enter(name, _Phase.EXITED)
 
@@ -72,7 +76,7 @@ class JointStop:
         A process that is stopping alone returns immediately. ``take_set`` is None if no final set
         is needed. If the set can't be saved in time, an error is logged.
         """
-        if not self._deadline[0]:
+        if not self.has_begun:
             return
         first, *others = self._names
         async with self._until_deadline():

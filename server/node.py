@@ -244,8 +244,15 @@ class Node:
         else:
             await self._stop_serving(components, is_clean=is_clean)
             if is_clean:
+                self._shutdown.add(StopStep.BACKUP, self._wait_for_backup)
                 self._shutdown.add(StopStep.JOINT_STOP, self._stop_with_siblings)
         await self._shutdown.run(is_clean=is_clean)
+
+    async def _wait_for_backup(self) -> None:
+        snapshots, joint_stop = self.components.snapshots, self._host_process.joint_stop
+        takes_final_set = joint_stop is not None and joint_stop.has_begun
+        if snapshots is not None and not takes_final_set:
+            await snapshots.wait_backed_up()
 
     async def _stop_with_siblings(self) -> None:
         """Waits for a standalone machine's other engine processes, and for their final set."""
@@ -254,7 +261,7 @@ class Node:
         cluster, snapshots = as_cluster(self.components.runtime), self.components.snapshots
         assert cluster is not None and snapshots is not None
         scheduler, settings = snapshots.scheduler, self.config.snapshots
-        is_manual = settings.interval_ms is None and settings.records is None
+        is_manual = not (settings.interval_ms or settings.records or settings.log_interval_ms)
         # A read-only machine has nothing new, and another set would invalidate its restored copy.
         is_needed = not (is_manual or cluster.is_read_only)
         take_set = scheduler.create if scheduler is not None and is_needed else None

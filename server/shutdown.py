@@ -13,6 +13,7 @@ class StopStep(Enum):
 
     # First, everything that reads the partitions or reports on them.
     SCRUBBER = auto()
+    BACKUP = auto()
     SNAPSHOT_SCHEDULER = auto()
     JOINT_STOP = auto()
     ENGINE_PROCESS = auto()

@@ -83,13 +83,15 @@ def _of_delays(status: ClusterStatus, name: str) -> Iterator[Problem]:
         cause = "the object store is slow or isn't responding"
         if not backup.has_set:
             cause = "it is waiting for a new snapshot set"
-        disks = "this node's disk" if status.is_single_node else "the nodes' disks"
+        disks, settings = "this node's disk", ""
+        if not status.is_single_node:
+            disks, settings = "the nodes' disks", ", and snapshots.log-interval on the controller"
         yield Problem(
             Severity.WARNING,
             f"the backup of {name} is {format_seconds(backup.lag_ms)} behind: "
             f"{backup.failure or cause}",
             f"newer changes exist only on {disks}. The backup catches up automatically; "
-            "if it doesn't, check the destination with `perdure doctor`",
+            f"if it doesn't, check the destination with `perdure doctor`{settings}",
         )
     elif (sets := status.findings.late_sets) is not None:
         yield Problem(

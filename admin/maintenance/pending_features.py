@@ -48,6 +48,7 @@ FEATURES = {
         "service pauses",
         "subscriptions to a whole outbox table",
     ),
+    10: ("continuous backup of clusters",),
 }
 """The user-facing names of the features that each apply version introduced."""
 

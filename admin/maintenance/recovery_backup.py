@@ -22,7 +22,7 @@ if TYPE_CHECKING:  # a single node starts faster without this import
 
 
 class BackupComparison(msgspec.Struct, frozen=True):
-    """How the survivors compare with the newest snapshot set."""
+    """How the survivors compare with the newest snapshot set and its increments."""
 
     # Empty if the survivors have everything that the set has.
     warning: str = ""
@@ -39,7 +39,7 @@ class BackupComparison(msgspec.Struct, frozen=True):
 async def compare_with_backup(
     plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, scheduler: "SnapshotScheduler"
 ) -> BackupComparison:
-    """Compares the records that ``plan`` would keep with those in the newest snapshot set.
+    """Compares the records that ``plan`` would keep with those that a restore would recover.
 
     An unusable object store causes only a warning, since the same disaster may have destroyed it.
     """
@@ -81,7 +81,8 @@ def compare_lsns(document: SnapshotSet, surviving: Mapping[int, int]) -> BackupC
     if not only_saved:
         return BackupComparison()
     facts = (
-        f"the snapshot set {document.name}, taken at {format_time(document.created_ms)}, has "
+        f"the backup of {format_time(document.cut_ms or document.created_ms)}, which is based on "
+        f"the snapshot set {document.name}, has "
         f"{only_saved} of the records that the survivors lack"
     )
     if only_saved <= only_surviving:
@@ -89,7 +90,7 @@ def compare_lsns(document: SnapshotSet, surviving: Mapping[int, int]) -> BackupC
             f"{facts}, but a restore would lose {only_surviving} that only the survivors have"
         )
     return BackupComparison(
-        f"{facts}, while the survivors have {only_surviving or 'none'} that the set lacks. A "
+        f"{facts}, while the survivors have {only_surviving or 'none'} that it lacks. A "
         "restore loses less data: stop the survivors, and start a new cluster with "
         "cluster.restore-from. To recover anyway, add --ignore-snapshots",
         is_restore_better=True,

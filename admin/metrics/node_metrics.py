@@ -570,18 +570,18 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
     ),
 )
 
-# Present only without continuous backup.
+# Absent on a single node with continuous backup.
 PERIODIC: tuple[Row[PeriodicStatistics], ...] = (
     gauge(
         "perdure_snapshots_set_lag_seconds",
         "Age of the oldest change that the newest snapshot set lacks, or 0 if there is none. Other "
-        "nodes' sets and changes to metadata take up to a minute to show. Present only without "
-        "continuous backup.",
+        "nodes' sets and changes to metadata take up to a minute to show. Absent on a single node "
+        "with continuous backup.",
         lambda s: s.lag_ms / 1000,
     ),
     gauge(
         "perdure_snapshots_interval_seconds",
-        "The configured time between snapshot sets, or 0 for never. Present only without "
+        "The configured time between snapshot sets, or 0 for never. Absent on a single node with "
         "continuous backup.",
         lambda s: (s.interval_ms or 0) / 1000,
     ),

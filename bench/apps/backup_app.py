@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import time
+from pathlib import Path
 from uuid import uuid4
 
 from perdure import Object, Service, handler, state, step
@@ -29,6 +31,17 @@ async def steps(count: int) -> None:
 async def fill(count: int, size: int) -> None:
     """Stores ``count`` journal entries that can't be compressed."""
     await asyncio.gather(*(random_bytes(size) for _ in range(count)))
+
+
+@step(thread=False)
+def write_delay(sent_at: float, path: str) -> None:
+    with Path(path).open("a") as file:
+        file.write(f"{time.time() - sent_at}\n")
+
+
+@bench.handler
+async def note_delay(sent_at: float, path: str) -> None:
+    await write_delay(sent_at, path)
 
 
 class Counter(Object):

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from bench import sandbox
-from bench.backup import costs, losses, outages
+from bench.backup import cluster_costs, cluster_losses, costs, losses, outages
 from bench.backup.node import Row, Run
 from bench.backup.store import Store
 from bench.loadgen import Generator
@@ -29,6 +29,10 @@ MEASUREMENTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "hanging": outages.measure_hanging,
     "down": outages.measure_down,
     "start": losses.measure_start,
+    "cluster-lost-disks": cluster_losses.measure_lost_disks,
+    "cluster-failover": cluster_losses.measure_after_failover,
+    "cluster-costs": cluster_costs.measure_costs,
+    "cluster-new-controller": cluster_losses.measure_new_controller,
 }
 
 

@@ -14,33 +14,39 @@ from bench.processes import BenchFailed
 from bench.rounds import say
 
 _CLIENTS = 16
-_ROW_BYTES = 8_000
+_TARGET_SECONDS = 2
+ROW_BYTES = 8_000
 
 
-class _Trial(NamedTuple):
+class Trial(NamedTuple):
     acknowledged: int
     lost_ages_s: list[float]
     stop_s: float
 
 
 def measure_lost_disk(run: Run) -> Iterator[Row]:
-    trials = list[_Trial]()
+    trials = list[Trial]()
     for _ in range(run.size(6)):
         with run.node() as node:
             node.start()
             node.wait_backed_up()
-            trials.append(_interrupt_and_restore(node, node.kill))
+            trials.append(interrupt_and_restore(node, node.kill))
+    yield describe_losses("Disk lost under load", trials, _TARGET_SECONDS)
+
+
+def describe_losses(what: str, trials: list[Trial], target_s: int) -> Row:
     ages = [age for trial in trials for age in trial.lost_ages_s]
     oldest, calls = max(ages, default=0), sum(trial.acknowledged for trial in trials)
     measured = f"{oldest:.2f} s ({len(ages):,} of {calls:,} calls lost; trials: {len(trials)})"
-    yield Row("Disk lost under load: age of the oldest lost call", measured, "≤ 2 s", oldest <= 2)
+    target = f"≤ {target_s} s"
+    return Row(f"{what}: age of the oldest lost call", measured, target, oldest <= target_s)
 
 
 def measure_clean_stop(run: Run) -> Iterator[Row]:
     for count, name in ((1, "one engine process"), (2, "two engine processes")):
         with run.node("--engine-processes", str(count)) as node:
             node.start()
-            trial = _interrupt_and_restore(node, node.shut_down)
+            trial = interrupt_and_restore(node, node.shut_down)
         lost = len(trial.lost_ages_s)
         measured = f"{lost:,} of {trial.acknowledged:,} (stopped in {trial.stop_s:.1f} s)"
         yield Row(f"Clean stop under load, {name}: calls lost", measured, "0", not lost)
@@ -52,27 +58,30 @@ def measure_start(run: Run) -> Iterator[Row]:
         destination, node.environment = node.environment, {}
         node.start()
         for tenth in range(10):
-            node.fill(run.size(100), _ROW_BYTES)
+            node.fill(run.size(100), ROW_BYTES)
             say(f"  {(tenth + 1) * run.size(100):,} MB written")
         node.shut_down()
         size = f"{disk_mb(node.folder / 'data', '*.mdb'):,.0f} MB of tables"
         node.environment = destination
         for name in ("the first start with a destination", "a restart"):
             node.start()
-            measured = f"{node.wait_backed_up():.1f} s ({size}, in rows of {_ROW_BYTES:,} bytes)"
+            measured = f"{node.wait_backed_up():.1f} s ({size}, in rows of {ROW_BYTES:,} bytes)"
             yield Row(f"Unprotected after {name}", measured)
             node.shut_down()
 
 
-def _interrupt_and_restore(node: Node, stop: Callable[[], None]) -> _Trial:
+def interrupt_and_restore(
+    node: Node, stop: Callable[[], None], target_s: int = _TARGET_SECONDS
+) -> Trial:
     """Stops a node while each client increments its own counter, and restores it.
 
     A restored counter's total shows how many of that client's calls have survived.
     """
+    keys = random.sample(range(10**9), _CLIENTS)
     with ThreadPoolExecutor(_CLIENTS) as pool:
-        clients = [pool.submit(_count_until_failure, node, key) for key in range(_CLIENTS)]
+        clients = [pool.submit(_count_until_failure, node, key) for key in keys]
         try:
-            time.sleep(3 + random.random())  # longer than the target, and anywhere between uploads
+            time.sleep(target_s * random.uniform(1.2, 1.8))  # ends anywhere between two uploads
             if any(client.done() for client in clients):
                 raise BenchFailed("a call failed before the node was stopped")
         finally:
@@ -81,9 +90,13 @@ def _interrupt_and_restore(node: Node, stop: Callable[[], None]) -> _Trial:
         stopped_at = time.perf_counter()
     times = [client.result() for client in clients]
     node.restore()
-    ages = [stopped_at - at for key, each in enumerate(times) for at in each[node.add(key, 0) :]]
+    ages = [
+        stopped_at - at
+        for key, each in zip(keys, times, strict=True)
+        for at in each[node.add(key, 0) :]
+    ]
     say(f"  {len(ages):,} calls lost, up to {max(ages, default=0):.2f} s old")
-    return _Trial(sum(map(len, times)), ages, stopped_at - stopping_at)
+    return Trial(sum(map(len, times)), ages, stopped_at - stopping_at)
 
 
 def _count_until_failure(node: Node, key: int) -> list[float]:

@@ -7,9 +7,9 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 from uuid import uuid4
 
 from bench.backup.store import Store
@@ -18,6 +18,8 @@ from bench.processes import BenchFailed
 from bench.systems.program import Program
 
 _DEADLINE_SECONDS = 600
+
+N = TypeVar("N", bound="Node")
 
 
 class Row(NamedTuple):
@@ -77,6 +79,11 @@ class Node(Program):
         key = f"{uuid4()}-{{n}}"  # spreads the calls over all partitions
         self._drive(Load(self.port, "/Bench/fill", body, megabytes, 4, idempotency_key=key))
 
+    def take_set(self) -> None:
+        self.administer("POST", "/perdure/snapshots")
+        while json.loads(self.administer("GET", "/perdure/snapshots"))["is_taking"]:
+            time.sleep(0.5)
+
     def backup_lag_s(self) -> float:
         """Returns the age of the oldest change that can't be restored, as the node reports it."""
         return int(json.loads(self.administer("GET", "/perdure/snapshots"))["backup_lag_ms"]) / 1000
@@ -108,10 +115,12 @@ class Run(NamedTuple):
     def size(self, full: int) -> int:
         return max(round(full * self.scale), 1)
 
+    def node(self, *options: str) -> AbstractContextManager[Node]:
+        return self.open(Node(self, *options))
+
     @contextmanager
-    def node(self, *options: str) -> Iterator[Node]:
+    def open(self, node: N) -> Iterator[N]:
         """Yields a node that hasn't started yet, and removes it afterwards."""
-        node = Node(self, *options)
         try:
             yield node
         except (BenchFailed, OSError):

@@ -150,7 +150,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "the backup of {{ $labels.node_name }} is {{ $value | humanizeDuration }} behind"
-          description: "Newer changes exist only on the node's disk. `perdure doctor` shows the cause."
+          description: "Newer changes exist only on local disks. `perdure doctor` shows the cause."
       - alert: PerdureSnapshotsOld
         # Three intervals, or six hours if sets aren't taken periodically.
         expr: max by (cluster_name) (perdure_snapshots_set_lag_seconds) > max by (cluster_name) (3 * perdure_snapshots_interval_seconds > 0 or perdure_snapshots_interval_seconds + 6 * 3600)
@@ -158,7 +158,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "the newest snapshots of {{ $labels.cluster_name }} are {{ $value | humanizeDuration }} behind"
-          description: "A restore would lose the changes of that period. Look for snapshots.failed in the logs."
+          description: "Only continuous backup, if it is working, has the changes of that period. Look for snapshots.failed in the logs."
   - name: perdure-cluster
     rules:
       - alert: PerdureClusterCritical

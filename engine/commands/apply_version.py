@@ -21,6 +21,7 @@ VERSIONS = {
     7: "0.7.0",
     8: "0.8.0",
     9: "0.9.0",
+    10: "0.10.0",
 }
 """The first release that supports each version. A released version must never change."""
 
@@ -191,6 +192,9 @@ OUTBOX_SUCCESSORS = 9
 """The holder of a unique key can send its own successor through an outbox."""
 RECORDED_WAITS = 9
 """An invocation's row can record a wait at which the invocation didn't suspend."""
+
+CLUSTER_BACKUP = 10
+"""All nodes take part in a cluster's continuous backup. Records are applied as before."""
 
 
 def version_of_release(release: str) -> int:

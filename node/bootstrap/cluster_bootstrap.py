@@ -92,10 +92,11 @@ from perdure.node.bootstrap.wait_reasons import WaitReasons, WaitReporter
 from perdure.node.config.model import Config
 from perdure.node.runtime.cluster_runtime import ClusterPorts, identity_of
 from perdure.node.runtime.identity import Identity
-from perdure.node.runtime.restore_setup import check_first_start, plan_restore
+from perdure.node.runtime.restore_setup import SelectedIncrements, check_first_start, plan_restore
 from perdure.node.runtime.snapshot_setup import wait_for_store
 from perdure.node.runtime.upgrade_hold import oldest_version, place_hold
 from perdure.node.snapshots.restored_cluster import restored_registers
+from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.storage.data_directory import MEMBER_FOLDER, check_owner, check_promoted, read_marker
 from perdure.storage.disk import Disk, OsDisk
 
@@ -536,12 +537,22 @@ class ClusterBootstrap:
             await self._restore(registers, cluster.restore_from, proposed)
 
     async def _restore(self, registers: OpenRegisters, source: str, proposed: ClusterMeta) -> None:
-        """Creates the cluster from a set of snapshots."""
-        backup, takeover = await wait_for_store(partial(plan_restore, self._config), source)
-        document, folder = backup.document, backup.generation.folder
-        await registers.import_registers(
-            restored_registers(source, document, proposed, folder, takeover)
-        )
+        """Creates the cluster from a set of snapshots and its increments."""
+
+        def read() -> tuple[SnapshotSet, SelectedIncrements, dict[str, Versioned]]:
+            backup, takeover = plan_restore(self._config)
+            document, folder = backup.document, backup.generation.folder
+            selected = SelectedIncrements(self._config, backup)
+            log.report(
+                "node.restoring", set=document.name, done=0, partitions=len(document.members)
+            )
+            increments = selected.read(self.show_progress) or ()
+            values = restored_registers(source, document, proposed, folder, takeover, increments)
+            return document, selected, values
+
+        document, selected, values = await wait_for_store(read, source)
+        self.show_progress("")
+        await registers.import_registers(values)
         failpoint("restore.filled")
         if (self._config.worker.partition_count or 0) > len(document.members):
             log.warning(
@@ -550,6 +561,7 @@ class ClusterBootstrap:
                 next_step="to add partitions, run `perdure cluster split`",
             )
         log.info("cluster.restored", fingerprint=proposed.fingerprint, set=document.name)
+        selected.report()
 
     # --- Transport ------------------------------------------------------------------------------
 

@@ -10,8 +10,6 @@ from perdure.node.config.modes import (
     CLUSTERS,
     PROCESS_GROUPS,
     SERVERS,
-    Applies,
-    Mode,
     Risk,
 )
 from perdure.node.config.setting_field import setting
@@ -199,7 +197,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     restore_until: int | None = setting(
         None,
         optional(TIME, "newest"),
-        Applies(Mode.SINGLE).given("cluster.restore-from").guarding(Risk.DATA),
+        SERVERS.given("cluster.restore-from").guarding(Risk.DATA),
         "Restore the last state that was saved at or before this time. `cluster.restore-set` then "
         "only selects the generation. Confirm the loss of later changes with "
         "`cluster.restore-discard`.",

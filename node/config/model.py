@@ -277,10 +277,10 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         _SECOND_MS,
         optional(duration(100), "never"),
         _WRITING,
-        "How often a single node uploads its latest changes for continuous backup. This is roughly "
-        "how much work you would lose if its disk failed. The node also takes a snapshot whenever "
-        "it starts. `never` turns both off. Clusters and nodes with several engine processes only "
-        "take snapshots.",
+        "How often continuous backup uploads the latest changes. This is roughly how much work you "
+        "would lose with all disks. A busy cluster lengthens the interval to as much as three "
+        "seconds. A snapshot is also taken whenever a single node starts, or a cluster's "
+        "controller changes. `never` turns both off.",
     )
     records: int | None = setting(
         100_000,

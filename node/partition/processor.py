@@ -105,7 +105,7 @@ class LeaderDuties(Protocol):
 
 
 class Backup(Protocol):
-    """A partition's view of ``ContinuousBackup``, which documents these methods."""
+    """A partition's view of continuous backup. ``ContinuousBackup`` documents these methods."""
 
     @property
     def is_active(self) -> bool: ...
@@ -167,7 +167,7 @@ class Processor:
         self._flush_waiters: list[tuple[int, Callable[[], None]]] = []
         self._apply_waiters: list[Callable[[], None]] = []
         self._is_held = False
-        self._is_paused = False
+        self._pauses = 0
         self._is_comparison_due = False  # until the tables as of the last record are frozen
         self._compared_lsn = 0
         self._on_flushes_idle: Callable[[], None] | None = None
@@ -191,7 +191,7 @@ class Processor:
                     record.epoch,
                     record.created_at_ms,
                     decode_command(record.payload),
-                    _origin(record.producer_kind, record.producer_id, record.producer_seq),
+                    origin_of(record),
                 )
             except InvariantViolation as violation:
                 self._halt(violation)
@@ -286,22 +286,22 @@ class Processor:
         """Stops applying records until ``resume`` is called.
 
         Keep the pause short: a leader continues to accept commands, and their callers get no
-        response until the pause ends.
+        response until the pause ends. Pauses may overlap, and each needs its own ``resume``.
         """
-        self._is_paused = True
+        self._pauses += 1
 
     def resume(self) -> None:
         """Resumes applying records, starting with those committed during the pause."""
-        self._is_paused = False
+        self._pauses -= 1
         self._drain()
 
     def stop_node(self, error: DataDirectoryTooNew) -> None:
         """Stops applying records and shuts down the node, because the log needs a newer release."""
-        self._is_paused = True
+        self.pause()
         self._on_failure(error)
 
     def _drain(self) -> None:
-        if self._is_paused or self._is_comparison_due or self._next_slice.is_pending:
+        if self._pauses or self._is_comparison_due or self._next_slice.is_pending:
             return
         if self._is_applying:
             # Re-entered from a callback of the loop below, which will pick up the new records.
@@ -309,7 +309,7 @@ class Processor:
         self._is_applying = True
         budget = APPLY_BYTES_PER_ITERATION
         try:
-            while self._committed and self.halted is None and not self._is_paused:
+            while self._committed and self.halted is None and not self._pauses:
                 if budget <= 0:
                     self._next_slice.start_soon(self._drain)
                     break
@@ -591,7 +591,8 @@ class Processor:
             ) from error
 
 
-def _origin(producer_kind: int, producer_id: int, producer_seq: int) -> Origin | None:
-    if producer_kind == _PARTITION:
-        return Origin(producer_id, producer_seq)
+def origin_of(record: Record) -> Origin | None:
+    """Returns the sender of a message between partitions, or None for any other record."""
+    if record.producer_kind == _PARTITION:
+        return Origin(record.producer_id, record.producer_seq)
     return None

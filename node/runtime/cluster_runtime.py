@@ -42,7 +42,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
-from perdure.engine.commands.apply_version import version_of_release
+from perdure.engine.commands.apply_version import CLUSTER_BACKUP, version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
@@ -62,6 +62,7 @@ from perdure.node.runtime.table_comparison import TableComparer
 from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
 from perdure.node.snapshots.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
+from perdure.node.snapshots.marks import Marks
 from perdure.node.snapshots.snapshot_source import SnapshotSource
 from perdure.node.snapshots.writer import SnapshotWriter
 from perdure.storage.kv_store import LmdbStore
@@ -123,6 +124,7 @@ class ClusterRuntime(Runtime):
         self._storage_tasks: list[asyncio.Task[None]] = []
         self._log_mover: LogMover
         self.table_comparer: TableComparer
+        self.marks: Marks
         self._snapshot_barrier: SnapshotBarrier | None = None
         self._replication_sender: ReplicationSender
 
@@ -137,15 +139,8 @@ class ClusterRuntime(Runtime):
             PerdureError: The data directory is unusable, or the metadata store is unreachable.
         """
         self._open_storage()
-        LogServerRpc(self.log_server, self._transport)
-        self._transport.serve(LeaderStarted, self._on_leader_started)
-        PartitionRpc(self.partitions, self._transport)
-        TableServer([local.processor for local in self.partitions], self._transport)
+        self._serve_peers()
         cluster, ports, count = self._cluster, self._ports, self.identity.partition_count
-        if cluster.snapshot_writer is not None:
-            self._snapshot_barrier = SnapshotBarrier(
-                self.partitions, self._transport, cluster.snapshot_writer, count
-            )
         control = ControlPorts(
             store=cluster.registers,
             transport=self._transport,
@@ -189,6 +184,17 @@ class ClusterRuntime(Runtime):
             cluster.supervisor.start("trim", self._trimmer.run(self.recycle)),
             cluster.supervisor.start("comparison", self.table_comparer.run()),
         ]
+
+    def _serve_peers(self) -> None:
+        LogServerRpc(self.log_server, self._transport)
+        self._transport.serve(LeaderStarted, self._on_leader_started)
+        PartitionRpc(self.partitions, self._transport)
+        TableServer([local.processor for local in self.partitions], self._transport)
+        self.marks = Marks(self.partitions, self._transport)
+        if (writer := self._cluster.snapshot_writer) is not None:
+            self._snapshot_barrier = SnapshotBarrier(
+                self.partitions, self._transport, writer, self.identity.partition_count
+            )
 
     def _watch_registers(self) -> None:
         membership = self.plane.membership
@@ -319,8 +325,14 @@ class ClusterRuntime(Runtime):
                 leader_of=self.leader_of,
                 entropy=self._ports.entropy,
                 partition_count=self.identity.partition_count,
+                is_upgraded=partial(self._is_supported, CLUSTER_BACKUP),
             )
         )
+
+    def _is_supported(self, version: int) -> bool:
+        """Returns whether all nodes support an apply version, even if some are down."""
+        is_in_use = any(store.apply_version >= version for store in self._stores)
+        return is_in_use or not self.older_nodes(version)
 
     @property
     def metas(self) -> Mapping[int, PartitionMeta]:
@@ -565,6 +577,7 @@ class ClusterRuntime(Runtime):
         """Stops everything that uses the log or the tables."""
         for task in self._storage_tasks:  # The supervisor stops its tasks after storage is closed.
             task.cancel()
+        self.marks.close()
         if self._snapshot_barrier is not None:
             self._snapshot_barrier.close()
         for replica in self._replicas.values():

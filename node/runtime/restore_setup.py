@@ -5,15 +5,18 @@ requests to the object store.
 """
 
 import shlex
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
-from perdure.core.errors import DataDirectoryEmpty, InvalidConfiguration, NewerSnapshotsExist
+from perdure.core.errors import DataDirectoryEmpty, NewerSnapshotsExist
 from perdure.core.structured_logging import logger
+from perdure.core.timestamps import format_time
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
+from perdure.node.snapshots.increment_format import Increment
 from perdure.node.snapshots.restore import Backup, check_members
-from perdure.node.snapshots.restore_loss import check_nothing_follows, survey_loss
+from perdure.node.snapshots.restore_loss import describe_gaps, open_tail, survey_loss
 from perdure.node.snapshots.restore_points import select_backup
 from perdure.node.snapshots.saved_registers import PORTS_CLOSED
 from perdure.node.snapshots.takeover import Takeover, plan_takeover, survey
@@ -50,31 +53,23 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     predecessor's snapshot destination.
 
     Raises:
-        NewerSnapshotsExist: The node's destination holds newer state, or a cluster would have to
-            replay increments.
+        NewerSnapshotsExist: The node's destination holds newer state.
         SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The snapshot set is unusable.
     """
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
     assert source is not None
-    if config.is_clustered and cluster.restore_until is not None:
-        raise InvalidConfiguration(
-            "cluster.restore-until needs a single node with one engine process: remove it, and "
-            "choose a set with cluster.restore-set"
-        )
     backup = select_backup(source, cluster.restore_set, cluster.restore_until)
     document = backup.document
     check_members(document)
     # Without a destination, survey the source, which may be configured as the destination later.
     destination = open_store(config.snapshots) or source
     is_rewind = backup.tail is not None
-    replays = is_rewind or (cluster.restore_set is None and not config.is_clustered)
+    replays = is_rewind or cluster.restore_set is None
     found, loss = survey_loss(destination, backup, replays=replays)
     newest = found.newest if found.newest and loss else document
     is_accepted = cluster.restore_discard == newest.name
     option = f"cluster.restore-discard={newest.name}"
-    if config.is_clustered and not is_accepted:
-        check_nothing_follows(backup, option)
     if loss and url is not None and not is_accepted:
         raise NewerSnapshotsExist(
             f"{url} holds newer state: {loss}. To restore that state, use "
@@ -88,6 +83,34 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     if document.registers is None:
         log.warning("cluster.restored.closed", reason=PORTS_CLOSED)
     return backup, plan_takeover(document, replaced)
+
+
+class SelectedIncrements:
+    """The increments that the settings select. A set that is merely named has none."""
+
+    def __init__(self, config: Config, backup: Backup) -> None:
+        is_exact = config.cluster.restore_set is not None and backup.tail is None
+        self._tail = None if is_exact else open_tail(backup)
+        self._backup = backup
+        self._accepts_loss = config.cluster.restore_discard == backup.document.name
+
+    def read(self, on_progress: Callable[[str], None]) -> Iterator[Increment] | None:
+        if self._tail is None:
+            return None
+        return self._tail.read(
+            lambda done: on_progress(f"restoring {self._backup.document.name}: {done} done"),
+            accepts_loss=self._accepts_loss,
+        )
+
+    def report(self) -> None:
+        """Logs the time that the restore has reached, and what it has left out."""
+        tail = self._tail
+        gaps = describe_gaps(self._backup, tail) if tail else []
+        reached = format_time(tail.recovery_ms if tail else self._backup.document.state_ms)
+        is_final = tail is not None and tail.is_final and not gaps
+        log.report("node.restored", recovery_point=reached, is_final=is_final)
+        for gap in gaps:
+            log.warning("snapshots.restore.incomplete", reason=gap)
 
 
 def _command(config: Config) -> str:

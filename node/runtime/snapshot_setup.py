@@ -6,7 +6,8 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from tempfile import TemporaryFile
+from typing import IO, TYPE_CHECKING, TypeVar
 from urllib.parse import unquote, urlsplit
 from zlib import crc32
 
@@ -54,7 +55,7 @@ from perdure.node.snapshots.run_history import Run, read_history, write_history
 from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, count_changes
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore
+from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore, origin_store
 from perdure.node.snapshots.table_backup import (
     ImagePart,
     LmdbTableBackup,
@@ -72,6 +73,8 @@ from perdure.storage.s3_store import S3Options, S3Store
 
 if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's startup.
     from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
+    from perdure.node.snapshots.cluster_backup import ClusterBackup
+    from perdure.node.snapshots.cluster_snapshot import ClusterSnapshots
 
 log = logger("snapshots")
 
@@ -257,6 +260,7 @@ class NodeSnapshots:
         self._scan_thread = PoolExecutor("downloads", 1)
         self._backup_thread = PoolExecutor("backup", 1)
         self._backup: ContinuousBackup | None = None
+        self._cluster_backup: ClusterBackup | None = None
         self._run: Run | None = None
         self._backed_up: Sequence[LocalPartition] = ()
         self._backed_up_registers: FileMetadata | None = None
@@ -342,6 +346,10 @@ class NodeSnapshots:
         if self._backup is not None:
             self._backed_up = runtime.partitions
             self._tasks.add(supervisor.start("backup", self._backup.run()))
+        coordinator = cluster.snapshot_coordinator() if cluster is not None else None
+        if cluster is not None and coordinator is not None:
+            self._cluster_backup = self._make_cluster_backup(cluster, coordinator, registers)
+            self._tasks.add(supervisor.start("backup", self._cluster_backup.run()))
         ports = SnapshotSchedulerPorts(
             generation=self._watch_recoveries(cluster) if cluster is not None else None,
             writer=self._writer,
@@ -350,23 +358,31 @@ class NodeSnapshots:
             read_registers=lambda: registers.scan(""),
             clock=self._context.clock,
             entropy=self._context.entropy,
-            coordinator=cluster.snapshot_coordinator() if cluster is not None else None,
+            coordinator=coordinator,
+            cluster_backup=self._cluster_backup,
             backup=self._backup,
         )
         config = self._config.snapshots
         policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)
         self.scheduler = SnapshotScheduler(ports, policy, config.destination or "")
+        if coordinator is not None:
+            coordinator.serve_requests(self.scheduler.create_for_peer)
         if not self._is_copy:
             self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
 
+    async def wait_backed_up(self) -> None:
+        """Gives a cluster's backup a few seconds to save the calls that have been acknowledged."""
+        if self._cluster_backup is not None and (scheduler := self.scheduler) is not None:
+            await self._cluster_backup.wait_saved(lambda: scheduler.problem is not None)
+
     async def stop(self) -> None:
-        """Stops taking snapshots, once the set that continuous backup needs has been saved."""
+        """Stops taking snapshots, once the set that a single node's backup needs has been saved."""
         # The ingress is closed, so steps that call it would use up their attempts during the wait.
         for local in self._backed_up:
             local.leader.step_down()
         timeout_s = max(self._config.shutdown_timeout_ms, BACKUP_STOP_MS_MIN) / 1000
         self._stop_deadline = self._context.clock.monotonic() + timeout_s
-        if self.scheduler is not None:
+        if self.scheduler is not None and self._backup is not None:
             with suppress(TimeoutError):  # ``close`` reports what the backup lacks
                 async with asyncio.timeout(timeout_s):
                     await self.scheduler.ensure_chain()
@@ -458,6 +474,30 @@ class NodeSnapshots:
         )
         return ContinuousBackup(ports, context.identity.fingerprint.hex(), interval_ms)
 
+    def _make_cluster_backup(
+        self, cluster: "ClusterRuntime", coordinator: "ClusterSnapshots", registers: Registers
+    ) -> "ClusterBackup":
+        from perdure.node.snapshots.cluster_backup import ClusterBackup, ClusterBackupPorts
+
+        context, store = self._context, self._store
+        assert store is not None
+        ports = ClusterBackupPorts(
+            store=store,
+            thread=self._backup_thread,
+            plane=cluster.plane,
+            registers=registers,
+            log_server=cluster.log_server,
+            processors=[local.processor for local in cluster.partitions],
+            coordinator=coordinator,
+            marks=cluster.marks,
+            generation_closes=lambda: store.known.unsafe_closes if store.known else 0,
+            clock=context.clock,
+            entropy=context.entropy,
+        )
+        # A chain's first set would supersede the final set of a read-only cluster.
+        interval_ms = None if cluster.is_read_only else self._config.snapshots.log_interval_ms
+        return ClusterBackup(ports, context.identity.fingerprint.hex(), interval_ms)
+
     def _make_source(self) -> SnapshotSource | None:
         sources: list[SnapshotStore] = []
         fingerprint = self._context.identity.fingerprint
@@ -469,13 +509,7 @@ class NodeSnapshots:
             source = msgspec.structs.replace(self._config.snapshots, destination=origin.destination)
             store = open_store(source)
             assert store is not None
-            sources.append(
-                SnapshotStore(
-                    store=open_folder(store, origin.folder),
-                    fingerprint=origin.document.fingerprint,
-                    document=origin.document,
-                )
-            )
+            sources.append(origin_store(open_folder(store, origin.folder), origin, self._open_file))
         if not sources:
             return None
         free_bytes = self._context.disk.free_bytes
@@ -505,6 +539,9 @@ class NodeSnapshots:
         return UnpackedTables(
             parts, self._copies_folder / f"{partition}.incoming-{next(self._unpack_numbers)}"
         )
+
+    def _open_file(self) -> IO[bytes]:
+        return TemporaryFile(dir=self._copies_folder)
 
     def _archived_lsn(self, partition: int) -> int | None:
         scheduler = self.scheduler

@@ -14,7 +14,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError, SnapshotDamaged
 from perdure.core.structured_logging import logger
 from perdure.node.snapshots.backup_queue import Cut
-from perdure.node.snapshots.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.chain_writer import ChainWriter
 from perdure.node.snapshots.repository import SnapshotRepository
 from perdure.node.snapshots.set_check import check_increments, check_member, check_reachable
 from perdure.node.snapshots.snapshot_format import SnapshotSet
@@ -31,7 +31,7 @@ class BackupHealthPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The dependencies of ``BackupHealth``."""
 
     repository: SnapshotRepository
-    backup: ContinuousBackup | None
+    backup: ChainWriter | None
     # Returns the newest set that this node knows.
     newest: Callable[[], SnapshotSet | None]
     # Claims the destination, and reads its state again.

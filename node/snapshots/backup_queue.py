@@ -1,14 +1,15 @@
 """Groups applied records into increments, and tracks how much of them a restore would recover.
 
-This is the state machine of continuous backup. ``continuous_backup.py`` performs its I/O.
+This is the state machine of continuous backup. ``chain_writer.py`` performs its I/O.
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from perdure.core.limits import INCREMENT_BYTES, INCREMENTS_WAITING_BYTES_MAX
+from perdure.node.snapshots.backup_position import Position
 from perdure.node.snapshots.increment_format import AppliedRecord, Increment
 from perdure.node.snapshots.snapshot_format import ChainPosition, SavedRegisters
 
@@ -23,6 +24,8 @@ class Moment(msgspec.Struct):
     lsns: Mapping[int, int]
     # The monotonic time at which the node left this state, or None if it hasn't yet.
     ended_at: float | None = None
+    # None on a single node.
+    position: Position | None = None
 
 
 class Chain(msgspec.Struct):
@@ -95,12 +98,29 @@ class BackupQueue:
         self._note_change(now)
         if self.chain is not None:
             self._records.append(record)
-            self._open_bytes += len(record.payload) + _RECORD_OVERHEAD_BYTES
+            self._open_bytes += size_of_record(record)
 
     def change_registers(self, registers: SavedRegisters, since: float) -> None:
         """Notes that the registers have changed, no earlier than the monotonic time ``since``."""
         self._note_change(since)
         self.registers, self._has_new_registers = registers, True
+
+    def add_mark(
+        self,
+        position: Position,
+        records: Sequence[AppliedRecord],
+        registers: SavedRegisters,
+        now_ms: int,
+    ) -> None:
+        """Queues a cluster's changes up to a mark as one increment, if there are any."""
+        # A cluster measures its lag elsewhere, so the time of the changes doesn't matter.
+        if self.chain is None or position.register_changes != self.register_changes:
+            self.change_registers(registers, 0)
+            self.register_changes = position.register_changes
+        for record in records:
+            self.add_record(record, 0)
+        self.close_increment(dict(enumerate(position.lsns)), now_ms)
+        self._newest.position = position
 
     def close_increment(
         self, lsns: Mapping[int, int], now_ms: int, *, is_final: bool = False
@@ -120,6 +140,7 @@ class BackupQueue:
                 registers=self.registers if self._has_new_registers else None,
                 is_final=is_final,
                 register_changes=self.register_changes,
+                lsns=tuple(lsn for _, lsn in sorted(lsns.items())),
             )
             size = self._open_bytes + _size_of(increment.registers)
             self.closed.append(Queued(chain, increment, self._newest, size))
@@ -171,6 +192,11 @@ class BackupQueue:
     def _advance(self, moment: Moment) -> None:
         if moment.number > self.restorable.number:
             self.restorable = moment
+
+
+def size_of_record(record: AppliedRecord) -> int:
+    """Returns roughly how much memory a record occupies."""
+    return len(record.payload) + _RECORD_OVERHEAD_BYTES
 
 
 def _size_of(registers: SavedRegisters | None) -> int:

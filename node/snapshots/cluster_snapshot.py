@@ -11,14 +11,17 @@ from typing import TypeVar
 import msgspec
 
 from perdure.cluster.control.control_plane import ControlPlane
-from perdure.cluster.metadata.register_store import Versioned
+from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
+from perdure.cluster.protocol.controller import controller
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.cluster.transport.interface import Transport
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
     PartitionUnavailable,
     PerdureError,
+    ResponseLost,
     SnapshotsUnavailable,
     Unreachable,
 )
@@ -27,9 +30,8 @@ from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS, SNAPSHOT_CUT_MS, SNAPS
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
 from perdure.node.snapshots.consistent_cut import MessageCounters, check_cut
-from perdure.node.snapshots.messages import CutStep, ReleaseCut, StoreCut
-from perdure.node.snapshots.saved_registers import ReadRegisters
-from perdure.node.snapshots.snapshot_format import SetMember
+from perdure.node.snapshots.messages import CreateSet, CutStep, ReleaseCut, SetCreated, StoreCut
+from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.node.snapshots.writer import BUSY
 
 # How long a cluster's snapshot waits for all partitions to have a leader, and the delay between
@@ -43,6 +45,8 @@ SNAPSHOT_FAILURES_MAX = 3
 
 
 T = TypeVar("T")
+Freeze = Callable[[], Awaitable[tuple[int, ...]]]
+"""Freezes the tables of all partitions at the same moment, and returns their LSNs."""
 
 _TOKEN_BITS = 60
 # Flushes during hold and freeze may take a while. The pause must be short.
@@ -59,14 +63,21 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
     leader_of: Callable[[PartitionId], NodeId | None]
     entropy: Entropy
     partition_count: int
+    # Returns whether all nodes support continuous backup.
+    is_upgraded: Callable[[], bool] = lambda: False
 
 
 class ClusterSnapshots:
-    """A ``SnapshotCoordinator`` that captures all of a cluster's partitions at the same moment."""
+    """Captures all of a cluster's partitions at the same moment."""
 
     def __init__(self, ports: ClusterSnapshotPorts) -> None:
         self._ports = ports
         self._failures = Counter[NodeId]()
+        self._replies = DeferredResponses()
+
+    @property
+    def is_upgraded(self) -> bool:
+        return self._ports.is_upgraded()
 
     @property
     def is_responsible(self) -> bool:
@@ -92,13 +103,41 @@ class ClusterSnapshots:
                     lsns[partition] = report.applied_lsn
         return lsns
 
+    def serve_requests(self, create: Callable[[], Awaitable[SnapshotSet]]) -> None:
+        """Calls ``create`` whenever another node asks this one for a set."""
+
+        async def work() -> SetCreated:
+            return SetCreated((await create()).name)
+
+        self._ports.transport.serve(
+            CreateSet, lambda _peer, _, respond: self._replies.start(work(), respond)
+        )
+
+    async def ask_controller(self) -> str | None:
+        """Has the controller take a set, so that its chain continues. Returns the set's name.
+
+        Returns None if this node has to take the set itself.
+
+        Raises:
+            PerdureError: The controller couldn't take the set.
+        """
+        plane, transport = self._ports.plane, self._ports.transport
+        seen = view(plane.membership, plane.detector)
+        node = controller(seen) if seen is not None else None
+        if node is None or node == transport.me.node or not self.is_upgraded:
+            return None
+        try:
+            return (await transport.request(node, CreateSet(), SNAPSHOT_STORE_MS / 1000)).name
+        except (Unreachable, ResponseLost):
+            return None
+
     async def take(
-        self, pinned: frozenset[str], read_registers: ReadRegisters
-    ) -> tuple[list[SetMember], dict[str, Versioned]]:
+        self, pinned: frozenset[str], cut: Callable[[Freeze], Awaitable[T]]
+    ) -> tuple[list[SetMember], T]:
         """Takes and publishes a consistent snapshot of every partition.
 
-        Returns the snapshots and the metadata registers. Retries for a few seconds if a partition's
-        leader is unavailable.
+        ``cut`` is called once all leaders are ready, and must freeze them. Returns the snapshots
+        and its result. Retries for a few seconds if a partition's leader is unavailable.
 
         Raises:
             PerdureError: The snapshot set couldn't be completed.
@@ -107,7 +146,7 @@ class ClusterSnapshots:
         deadline = loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000
         while True:
             try:
-                return await self._take_once(pinned, read_registers)
+                return await self._take_once(pinned, cut)
             except (PartitionUnavailable, Unreachable) as error:
                 if loop.time() >= deadline:
                     raise SnapshotsUnavailable(
@@ -120,27 +159,30 @@ class ClusterSnapshots:
     # --- Steps ----------------------------------------------------------------------------------
 
     async def _take_once(
-        self, pinned: frozenset[str], read_registers: ReadRegisters
-    ) -> tuple[list[SetMember], dict[str, Versioned]]:
-        leaders = self._leaders()
+        self, pinned: frozenset[str], cut: Callable[[Freeze], Awaitable[T]]
+    ) -> tuple[list[SetMember], T]:
+        leaders = self.leaders()
         token = self._ports.entropy.bits(_TOKEN_BITS)
-        try:
-            for step in (HOLD, PAUSE):
-                await self._step(leaders, token, step)
+
+        async def freeze() -> tuple[int, ...]:
+            await self._step(leaders, token, PAUSE)
             counters = await self._step(leaders, token, FREEZE)
             check_cut(counters)
-            # Read the registers after the cut, so that they include every deployment that the set's
-            # invocations use.
-            registers = await read_registers()
+            return tuple(each.lsn for each in sorted(counters, key=lambda each: each.partition))
+
+        try:
+            await self._step(leaders, token, HOLD)
+            result = await cut(freeze)
             members = await self._on_all(leaders, lambda node, _: self._store(node, token, pinned))
         except BaseException:  # bulkhead: resumes all nodes, then raises the error again
             for node in leaders:
                 self._release(node, token)
             raise
         self._failures.clear()
-        return sorted(members, key=lambda member: member.partition), registers
+        return sorted(members, key=lambda member: member.partition), result
 
-    def _leaders(self) -> dict[NodeId, list[int]]:
+    def leaders(self) -> dict[NodeId, list[int]]:
+        """Returns the partitions of each leader, or raises ``PartitionUnavailable``."""
         by_leader: dict[NodeId, list[int]] = {}
         for partition in range(self._ports.partition_count):
             node = self._ports.leader_of(PartitionId(partition))

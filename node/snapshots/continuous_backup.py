@@ -8,7 +8,6 @@ queue is dropped, and the scheduler takes a new set instead.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import count
 
 import msgspec
@@ -16,32 +15,24 @@ import msgspec
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import Clock
 from perdure.core.durations import format_duration
-from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
-from perdure.core.executor import Executor, run_in_executor
-from perdure.core.retry import Backoff
+from perdure.core.errors import ObjectStoreUnavailable
+from perdure.core.executor import Executor
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import CONTINUOUS_BACKUP
 from perdure.engine.state_machine import Origin
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.backup_queue import BackupQueue, Cut
+from perdure.node.snapshots.chain_writer import ChainWriter
 from perdure.node.snapshots.increment_format import (
     AppliedRecord,
-    Increment,
     chain_name,
-    encode_increment,
-    increment_key,
 )
 from perdure.node.snapshots.run_history import Run
 from perdure.node.snapshots.saved_registers import count_changes, is_worth_saving, registers_to_save
-from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
 from perdure.node.snapshots.status import BackupStatistics
 from perdure.storage.object_store import Contended, ObjectStore
 
 log = logger("snapshots")
-
-# Retry delays after a failed upload.
-INCREMENT_RETRY_INITIAL_MS = 100
-INCREMENT_RETRY_MS_MAX = 5_000
 
 
 class ContinuousBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,7 +50,7 @@ class ContinuousBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
     run: Run
 
 
-class ContinuousBackup:
+class ContinuousBackup(ChainWriter):
     """Collects the records that the processors apply, and uploads them every ``interval_ms``."""
 
     def __init__(self, ports: ContinuousBackupPorts, fingerprint: str, interval_ms: int) -> None:
@@ -68,12 +59,9 @@ class ContinuousBackup:
         self._interval_s = interval_ms / 1000
         registers = registers_to_save(ports.current_registers())
         self._registers_checked_at = ports.clock.monotonic()
-        self._queue = BackupQueue(fingerprint, registers, self._registers_checked_at)
+        queue = BackupQueue(fingerprint, registers, self._registers_checked_at)
+        super().__init__(ports.store, ports.thread, queue)
         self._cut_numbers = count()
-        self._uploading: ChainPosition | None = None
-        self._stored_count = 0
-        self._failure: str | None = None
-        self._increment_closed = asyncio.Event()
         for processor in ports.processors:
             processor.backup = self
 
@@ -100,20 +88,7 @@ class ContinuousBackup:
             failure=self._failure,
         )
 
-    def pending_positions(self) -> list[ChainPosition]:
-        """Returns the increments that are being uploaded, queued or filled."""
-        chain = self._queue.chain
-        queued = (each.increment.position for each in self._queue.closed)
-        positions = (self._uploading, *queued, chain.next_position if chain else None)
-        return [each for each in positions if each is not None]
-
     # --- Sets -----------------------------------------------------------------------------------
-
-    def needs_set(self, newest: SnapshotSet | None) -> bool:
-        """Returns whether new records can't be restored until another set is taken."""
-        chain, position = self._queue.chain, newest.log if newest else None
-        is_linked = chain and position and chain.has_set and position.chain == chain.name
-        return self.is_active and not is_linked
 
     def cut(self) -> Cut | None:
         """Marks the place of a set, whose tables must be frozen before the next record is applied.
@@ -126,9 +101,6 @@ class ContinuousBackup:
         self._close_increment()
         name = chain_name(ports.run.epoch, next(self._cut_numbers), ports.run.id)
         return self._queue.cut(name, registers_to_save(ports.current_registers()))
-
-    def on_set_saved(self, cut: Cut) -> None:
-        self._queue.on_set_saved(cut)
 
     def on_set_lost(self) -> None:
         self._queue.on_set_lost(self._clock.monotonic())
@@ -192,42 +164,3 @@ class ContinuousBackup:
             self._abandon_chain("the object store is too slow, or can't be reached")
         if self._queue.closed:
             self._increment_closed.set()
-
-    def _abandon_chain(self, reason: str) -> None:
-        log.error("snapshots.backup.interrupted", reason=reason)
-        self._queue.abandon_chain()
-        self._failure = None  # The scheduler reports why it can't take the next set.
-
-    async def _upload_closed(self, retried: tuple[type[Exception], ...]) -> None:
-        """Uploads the closed increments in order, until an error occurs that isn't ``retried``."""
-        backoff = Backoff(INCREMENT_RETRY_INITIAL_MS, INCREMENT_RETRY_MS_MAX)
-        while self._queue.closed:
-            try:
-                await self._upload_oldest()
-                backoff.reset()
-            except SnapshotForeign as error:
-                self._abandon_chain(str(error))
-            except Exception as error:  # bulkhead: a failing backup must not stop the partitions
-                if self._failure is None:
-                    log.warning("snapshots.backup.failed", reason=str(error))
-                self._failure = str(error)
-                if not isinstance(error, retried):
-                    return
-                await asyncio.sleep(backoff.next_delay_ms() / 1000)
-
-    async def _upload_oldest(self) -> None:
-        queued = self._queue.closed[0]
-        self._uploading = queued.increment.position
-        try:
-            await run_in_executor(self._ports.thread, partial(self._put, queued.increment))
-        finally:
-            self._uploading = None
-        self._queue.on_stored(queued)
-        self._stored_count += 1
-        if self._failure is not None:
-            self._failure = None
-            log.info("snapshots.backup.recovered")
-
-    def _put(self, increment: Increment) -> None:
-        # Every write to this key has the same content, so it needs no condition.
-        self._ports.store.put(increment_key(increment.position), encode_increment(increment))

@@ -1,7 +1,7 @@
 """The storage format of continuous backup.
 
-An *increment* holds about a second of a single node's records, in the order in which they were
-applied. A *chain* is a numbered sequence of increments, all written by one process.
+An *increment* holds about a second of records from all partitions, each in the order of its log.
+A *chain* is a numbered sequence of increments, all written by one process.
 
 ```
 log/<chain>/<number>        an increment, as MessagePack in a Zstandard frame; written once
@@ -46,7 +46,7 @@ class AppliedRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Increment(Document, frozen=True, kw_only=True):
-    """The changes that a node made between two moments."""
+    """The changes that a node or a cluster made between two moments."""
 
     position: ChainPosition
     # Never decreases within a chain.
@@ -58,6 +58,8 @@ class Increment(Document, frozen=True, kw_only=True):
     is_final: bool = False
     # The result of ``count_changes`` for the registers. Always 0 in release 0.8.0.
     register_changes: int = 0
+    # Every partition's LSN after the records. Empty before release 0.10.0.
+    lsns: tuple[int, ...] = ()
 
 
 def encode_increment(increment: Increment) -> bytes:

@@ -39,9 +39,7 @@ def replay(
     machines = [StateMachine(each, PartitionId(n), len(stores)) for n, each in enumerate(stores)]
     for increment in increments:
         for record in increment.records:
-            _apply(document, machines[record.partition], record)
-            if stores[record.partition].active.bytes > MEMTABLE_FLUSH_BYTES:
-                stores[record.partition].flush_inline()
+            _apply(document, machines[record.partition], stores[record.partition], record)
         if increment.registers is not None:
             registry, registers = increment.registers
             document = replace(document, registry=registry, registers=registers)
@@ -61,17 +59,59 @@ def replay(
     return replace(document, members=tuple(members))
 
 
-def _apply(document: SnapshotSet, machine: StateMachine, record: AppliedRecord) -> None:
+def replay_partition(
+    document: SnapshotSet, partition: int, records: Iterable[AppliedRecord], store: PartitionStore
+) -> None:
+    """Like ``replay``, but for one partition, because no node of a cluster needs them all."""
+    check_known(partition, store.apply_version, store.apply_release, APPLY_VERSION)
+    machine = StateMachine(store, PartitionId(partition), len(document.members))
+    for record in records:
+        _apply(document, machine, store, record)
+    if store.is_dirty():
+        store.flush_inline()
+
+
+def trace(document: SnapshotSet, increments: Iterable[Increment]) -> tuple[SnapshotSet, int]:
+    """Returns what ``replay`` would return, without any tables, and the number of increments.
+
+    Raises:
+        SnapshotDamaged: The increments don't continue the set.
+    """
+    ends = {m.partition: (m.snapshot.lsn, m.snapshot.epoch) for m in document.members}
+    count = 0
+    for increment in increments:
+        count += 1
+        for record in increment.records:
+            if record.partition not in ends or record.lsn != ends[record.partition][0] + 1:
+                cause = f"record {record.lsn} of partition {record.partition} is out of sequence"
+                raise _unusable(document, cause)
+            ends[record.partition] = record.lsn, record.epoch
+        if increment.registers is not None:
+            registry, registers = increment.registers
+            document = replace(document, registry=registry, registers=registers)
+    members = (
+        SetMember(member.partition, replace(member.snapshot, lsn=lsn, epoch=epoch))
+        for member, (lsn, epoch) in zip(document.members, ends.values(), strict=True)
+    )
+    return replace(document, members=tuple(members)), count
+
+
+def _apply(
+    document: SnapshotSet, machine: StateMachine, store: PartitionStore, record: AppliedRecord
+) -> None:
     try:
         command = decode_command(record.payload)
         machine.apply(record.lsn, record.epoch, record.created_ms, command, record.origin)
     except (InvariantViolation, msgspec.DecodeError) as error:
         cause = f"record {record.lsn} of partition {record.partition} was rejected ({error})"
         raise _unusable(document, cause) from error
+    if store.active.bytes > MEMTABLE_FLUSH_BYTES:
+        store.flush_inline()
 
 
 def _unusable(document: SnapshotSet, cause: str) -> SnapshotDamaged:
     return SnapshotDamaged(
         f"the increments can't be replayed: {cause}. To restore the set without them, run "
-        f"`perdure snapshots restore {document.name} --accept-data-loss`"
+        f"`perdure snapshots restore {document.name} --accept-data-loss`, or start with empty "
+        "data directories and that name in cluster.restore-set and cluster.restore-discard"
     )

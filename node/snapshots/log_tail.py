@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 
+from msgspec.structs import replace
+
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.executor import start_thread
 from perdure.core.timestamps import format_time
@@ -21,7 +23,7 @@ from perdure.node.snapshots.increment_format import (
     parse_increment_key,
 )
 from perdure.node.snapshots.snapshot_files import list_sets, read_set
-from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
+from perdure.node.snapshots.snapshot_format import ChainPosition, SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 # Enough to hide the store's latency behind a replay. This also bounds the increments in memory.
@@ -39,6 +41,7 @@ class Tail:
         has_later_chain: Whether the node went on to start another chain.
         recovery_ms: The recovery point, as far as the tail has been read.
         is_final: Whether the node stopped cleanly at that point.
+        lsns: The partitions' LSNs at that point, if an increment has recorded them.
         damage: The error that ended the tail early, if its loss was accepted.
         until_ms: The time that was passed to ``stop_at``, if any.
         may_lack_changes: Whether the node may have made changes by then that aren't in the tail.
@@ -63,6 +66,7 @@ class Tail:
         self.has_later_chain = any(each.chain > first.chain for each in listed)
         self.recovery_ms = document.state_ms if document.cut_ms else document.created_ms
         self.is_final = False
+        self.lsns: tuple[int, ...] = ()
         self.damage: SnapshotDamaged | None = None
         self.until_ms: int | None = None
         self.may_lack_changes = False
@@ -146,6 +150,10 @@ class Tail:
                 ) from error
             self.damage = error
 
+    def read_first(self, count: int) -> Iterator[Increment]:
+        """Yields exactly ``count`` increments, or raises ``SnapshotDamaged``."""
+        return self._read(range(self.numbers.start, self.numbers.start + count))
+
     def skip_to_end(self) -> None:
         """Finds the recovery point without downloading the whole tail.
 
@@ -175,6 +183,7 @@ class Tail:
         for number, content in zip(numbers, self._download_all(numbers), strict=True):
             increment = self._decode(number, content)
             self.recovery_ms, self.is_final = increment.closed_ms, increment.is_final
+            self.lsns = increment.lsns
             yield increment
 
     def _download_all(self, numbers: Sequence[int]) -> Iterator[bytes]:
@@ -220,6 +229,25 @@ class Tail:
 
     def _key(self, number: int) -> str:
         return increment_key(ChainPosition(self._chain, number))
+
+
+def find_end(store: ObjectStore, document: SnapshotSet) -> SnapshotSet:
+    """Returns a copy of a set with the LSNs and ``cut_ms`` of its last increment.
+
+    If the increments are damaged, only the set itself is certain, and is returned unchanged.
+    """
+    tail = Tail(store, document, downloads_max=1)
+    try:
+        tail.skip_to_end()
+    except SnapshotDamaged:
+        return document
+    if not tail.lsns:
+        return document
+    members = (
+        SetMember(each.partition, replace(each.snapshot, lsn=tail.lsns[each.partition]))
+        for each in document.members
+    )
+    return replace(document, members=tuple(members), cut_ms=tail.recovery_ms)
 
 
 def has_increment(store: ObjectStore, position: ChainPosition) -> bool:

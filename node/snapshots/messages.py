@@ -1,8 +1,9 @@
-"""The RPC messages that nodes exchange to take a snapshot set."""
+"""The RPC messages that nodes exchange to take snapshot sets and increments."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
+from perdure.node.snapshots.backup_position import Position
 from perdure.node.snapshots.consistent_cut import MessageCounters
-from perdure.node.snapshots.snapshot_format import SetMember
+from perdure.node.snapshots.snapshot_format import ChainPosition, SetMember
 
 
 class CutDone(Message, frozen=True, tag=0x040D):
@@ -50,3 +51,66 @@ class SnapshotsReplaced(Message, frozen=True, tag=0x04F0):
 
 class ReplaceSnapshots(Request[SnapshotsReplaced], frozen=True, tag=0x04F1):
     """Asks the controller to replace all retained snapshots, because they contain erased data."""
+
+
+class AppliedLsns(Message, frozen=True, tag=0x04F2):
+    """The applied LSNs of partitions that the sender leads."""
+
+    lsns: dict[int, int]
+
+
+class GetApplied(Request[AppliedLsns], frozen=True, tag=0x04F3):
+    """Asks a node for the LSNs of all partitions that it leads, without pausing them."""
+
+
+class Mark(Request[AppliedLsns], frozen=True, tag=0x04F4):
+    """Asks a leader to pause partitions briefly, and to report their LSNs."""
+
+    token: int
+    partitions: tuple[int, ...]
+
+
+class Unmarked(Message, frozen=True, tag=0x04F5):
+    """Confirms that a leader stayed paused, and that it still leads."""
+
+    pause_us: int
+
+
+class Unmark(Request[Unmarked], frozen=True, tag=0x04F6):
+    """Ends the pause of the mark with the same token."""
+
+    token: int
+
+
+class BackupNotice(Message, frozen=True, tag=0x04F7):
+    """The writer's report to all nodes of what a restore would recover."""
+
+    claim_number: int
+    saved: Position | None
+    has_set: bool
+    upload_failure: str | None
+    mark_failure: str | None
+
+
+class BackupWanted(Message, frozen=True, tag=0x04F8):
+    """Asks the writer for an increment now, because the sender is stopping."""
+
+
+class PendingIncrements(Message, frozen=True, tag=0x04F9):
+    """The increments that the sender is uploading or filling."""
+
+    positions: tuple[ChainPosition, ...]
+
+
+class GetPendingIncrements(Request[PendingIncrements], frozen=True, tag=0x04FA):
+    """Asks the writer which increments are on their way, because they may hold erased data."""
+
+
+class SetCreated(Message, frozen=True, tag=0x04FB):
+    """Names the set that the controller has saved on request."""
+
+    name: str
+
+
+class CreateSet(Request[SetCreated], frozen=True, tag=0x04FC):
+    """Asks the controller to take a set."""

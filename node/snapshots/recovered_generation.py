@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.errors import SnapshotForeign
+from perdure.node.snapshots.backup_position import count_unsafe_closes
 from perdure.node.snapshots.generations import Generation, OwnGeneration
 from perdure.node.snapshots.writer import SnapshotWriter
 
@@ -66,7 +67,7 @@ class RecoveredGeneration:
         return store.known
 
     def _count(self) -> int:
-        return sum(len(meta.unsafe) for meta in self._metas().values())
+        return count_unsafe_closes(self._metas().values())
 
 
 def _shared_lsn(meta: PartitionMeta) -> int:

@@ -288,10 +288,7 @@ async def _write_registers(
         len(document.members),
         first_fingerprint=installation_of(document),
     )
-    takeover = target.takeover
-    if takeover is not None:  # The new generation records the LSNs after the replay.
-        source = msgspec.structs.replace(takeover.source, members=document.members)
-        takeover = msgspec.structs.replace(takeover, source=source)
+    takeover = target.takeover and target.takeover.after_replay(document)
     values = {
         **registers_to_restore(document),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),

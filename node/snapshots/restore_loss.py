@@ -50,10 +50,9 @@ def check_nothing_follows(backup: Backup, option: str) -> None:
     document = backup.document
     if document.log is not None and Tail(backup.store, document).has_changes():
         raise NewerSnapshotsExist(
-            f"continuous backup saved further changes after the set {document.name}, which only a "
-            "single node with one engine process can restore. Run `perdure snapshots restore`, "
-            "start that node with read-only=true and a new snapshots.destination, run `perdure "
-            f"snapshots create --final`, and use that set instead. To accept the loss, use {option}"
+            f"continuous backup saved further changes after the set {document.name}, which can't "
+            "be split. Restart the nodes with read-only=true, run `perdure snapshots create "
+            f"--final`, and use that set instead. To accept the loss, use {option}"
         )
 
 

@@ -1,18 +1,22 @@
-"""Bootstraps a new cluster from a snapshot set (``cluster.restore-from``).
+"""Bootstraps a new cluster from a backup (``cluster.restore-from``).
 
 The new cluster inherits the state but gets a new ID, or *fingerprint*. This keeps out any surviving
 nodes of the old cluster.
 
 Bootstrapping writes only metadata, in a single entry. The metadata describes the set, and makes
-each partition's log start where the snapshot ends. Each replica then finds a gap between its empty
-tables and the log, and downloads the tables from the set. As a result, no node has to hold every
-partition.
+each partition's log start where its increments end. Each replica then finds a gap between its empty
+tables and the log, downloads the tables from the set, and replays its own records. As a result, no
+node has to hold every partition.
 """
+
+from collections.abc import Iterable
 
 import msgspec
 
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
+from perdure.node.snapshots.increment_format import Increment
+from perdure.node.snapshots.log_replay import trace
 from perdure.node.snapshots.restore import partition_registers
 from perdure.node.snapshots.saved_registers import (
     ORIGIN_KEY,
@@ -35,6 +39,9 @@ class RestoredFrom(msgspec.Struct, frozen=True):
     document: SnapshotSet
     # The folder of the set's generation within ``destination``.
     folder: str = ""
+    # How many increments were restored after the set, and each partition's LSN after them.
+    increments: int = 0
+    lsns: tuple[int, ...] = ()
 
 
 async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
@@ -49,21 +56,27 @@ def restored_registers(
     settings: ClusterMeta,
     folder: str = "",
     takeover: Takeover | None = None,
+    increments: Iterable[Increment] = (),
 ) -> dict[str, Versioned]:
     """Returns the initial registers for a restored cluster.
 
     The partition count comes from the snapshot set ``document``. The other cluster settings come
-    from ``settings``.
+    from ``settings``. All ``increments`` are read now, because the new logs begin after them.
+
+    Raises:
+        SnapshotDamaged: The increments don't continue the set.
     """
+    reached, count = trace(document, increments)
+    lsns = tuple(member.snapshot.lsn for member in reached.members)
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     cluster: ClusterMeta = msgspec.structs.replace(
         settings, partition_count=len(document.members), first_fingerprint=installation_of(document)
     )
     values = {
-        **registers_to_restore(document),
+        **registers_to_restore(reached),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),
-        ORIGIN_KEY: msgspec.msgpack.encode(RestoredFrom(destination, bare, folder)),
-        TAKEOVER_KEY: msgspec.msgpack.encode(takeover),
-        **partition_registers(document),
+        ORIGIN_KEY: msgspec.msgpack.encode(RestoredFrom(destination, bare, folder, count, lsns)),
+        TAKEOVER_KEY: msgspec.msgpack.encode(takeover and takeover.after_replay(reached)),
+        **partition_registers(reached),
     }
     return {key: Versioned(1, value) for key, value in values.items()}

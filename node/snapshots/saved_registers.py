@@ -22,6 +22,7 @@ ReadRegisters = Callable[[], Awaitable[dict[str, Versioned]]]
 ORIGIN_KEY = "origin"
 TAKEOVER_KEY = "takeover"
 SPLIT_KEY = "split"
+WRITER_KEY = "backup-writer"
 _INSTALLATION_KEY = "installation"
 LEFT_OUT = {
     CLUSTER_KEY: "a restored cluster has an identity of its own",
@@ -31,6 +32,7 @@ LEFT_OUT = {
     ORIGIN_KEY: "it says where this cluster came from",
     TAKEOVER_KEY: "it says which destinations this cluster may take over",
     SPLIT_KEY: "it has no split in progress",
+    WRITER_KEY: "it begins a backup of its own",
     "access-file/": "each node publishes the digest of its access file",
     "audit/": "its nodes begin new audit logs",
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",
@@ -65,9 +67,13 @@ def is_worth_saving(current: SavedRegisters, saved: SavedRegisters) -> bool:
 
 
 def count_changes(registers: Mapping[str, Versioned]) -> int:
-    """Returns how often a single node has written the registers that are worth saving."""
-    keys = (key for key in registers if _is_saved(key) and not key.startswith(last_used.PREFIX))
-    return sum(registers[key].version for key in keys)
+    """Returns how often the registers that are worth saving have been written."""
+    return sum(each.version for key, each in registers.items() if is_change(key))
+
+
+def is_change(key: str) -> bool:
+    """Returns whether writing a register makes a backup out of date."""
+    return _is_saved(key) and not key.startswith(last_used.PREFIX)
 
 
 def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:

@@ -2,7 +2,7 @@
 
 Snapshots are taken as a *set*: every partition at the same moment, plus the metadata. One set is
 enough to restore everything. In a cluster, one node coordinates the others
-(``SnapshotCoordinator``). Object store failures are logged, counted and retried, and never affect
+(``ClusterSnapshots``). Object store failures are logged, counted and retried, and never affect
 the partitions.
 
 The destination is in one of four states:
@@ -17,11 +17,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
@@ -32,6 +31,7 @@ from perdure.core.errors import (
     SnapshotDamaged,
     SnapshotForeign,
     SnapshotsUnavailable,
+    Unreachable,
 )
 from perdure.core.invariant import invariant
 from perdure.core.structured_logging import logger
@@ -50,7 +50,7 @@ from perdure.node.snapshots.increment_pruning import (
     list_increments,
 )
 from perdure.node.snapshots.key_rotation import reencrypt_documents
-from perdure.node.snapshots.log_tail import list_increments_from
+from perdure.node.snapshots.log_tail import find_end, list_increments_from
 from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import (
     RECENT_SETS_MIN,
@@ -64,7 +64,7 @@ from perdure.node.snapshots.policy import (
 from perdure.node.snapshots.retention import OldSets
 from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
 from perdure.node.snapshots.set_lag import SetLag
-from perdure.node.snapshots.snapshot_files import list_set_names
+from perdure.node.snapshots.snapshot_files import list_set_names, read_set
 from perdure.node.snapshots.snapshot_format import (
     Predecessor,
     SavedRegisters,
@@ -76,7 +76,9 @@ from perdure.node.snapshots.snapshot_format import (
 from perdure.node.snapshots.status import PeriodicStatistics, SnapshotStatistics
 from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
-if TYPE_CHECKING:  # Only clusters load this module.
+if TYPE_CHECKING:  # Only clusters load these modules.
+    from perdure.node.snapshots.cluster_backup import ClusterBackup
+    from perdure.node.snapshots.cluster_snapshot import ClusterSnapshots, Freeze
     from perdure.node.snapshots.recovered_generation import RecoveredGeneration
 
 log = logger("snapshots")
@@ -100,31 +102,6 @@ OBJECT_STORE_RETRY_MS = 30_000
 OBJECT_STORE_TEST_MS = 24 * 3_600_000
 
 
-class SnapshotCoordinator(Protocol):
-    """Takes snapshot sets across a cluster."""
-
-    @property
-    def is_responsible(self) -> bool:
-        """True if this node is responsible for taking the scheduled sets."""
-        ...
-
-    def applied(self) -> Mapping[int, int]:
-        """Returns the applied LSN of each partition, as its leader last reported it."""
-        ...
-
-    async def take(
-        self, pinned: frozenset[str], read_registers: ReadRegisters
-    ) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """Takes and publishes a consistent snapshot of every partition.
-
-        Returns the snapshots and the metadata registers.
-
-        Raises:
-            PerdureError: The set couldn't be taken.
-        """
-        ...
-
-
 class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The scheduler's dependencies."""
 
@@ -137,9 +114,10 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     touch_partitions: Callable[[], Awaitable[None]]
     clock: Clock
     entropy: Entropy
-    # Both are None on a single node.
+    # These three are None on a single node.
     generation: "RecoveredGeneration | None" = None
-    coordinator: SnapshotCoordinator | None = None
+    coordinator: "ClusterSnapshots | None" = None
+    cluster_backup: "ClusterBackup | None" = None
     # None in a cluster, or if continuous backup is turned off.
     backup: ContinuousBackup | None = None
 
@@ -160,6 +138,7 @@ class SnapshotScheduler:
         self.has_conflict = False
         self._ports = ports
         self._writer = ports.writer
+        self._backup = ports.backup or ports.cluster_backup
         self._repository = ports.writer.ports.repository
         self.pins = PinKeeper(self._repository, ports.clock)
         self._blocked: tuple[dict[int, int], list[str]] | None = None  # an erasure and its blockers
@@ -174,7 +153,7 @@ class SnapshotScheduler:
         self._cursor = PruningCursor(ports.clock)
         health_ports = BackupHealthPorts(
             repository=self._repository,
-            backup=ports.backup,
+            backup=self._backup,
             newest=lambda: self._newest,
             check_destination=self._check_destination,
             touch_partitions=ports.touch_partitions,
@@ -191,6 +170,7 @@ class SnapshotScheduler:
         self._is_scheduling = False  # A read-only copy never calls ``run``.
         self._lock = asyncio.Lock()
         self._requests: set[asyncio.Task[SnapshotSet]] = set()
+        self._is_closed = False
 
     # --- Public interface -----------------------------------------------------------------------
 
@@ -220,8 +200,12 @@ class SnapshotScheduler:
                     break
 
     async def read_newest(self) -> SnapshotSet | None:
-        """Reads the newest set from the object store. Raises ``PerdureError`` if that fails."""
-        return next(iter(await self._repository.sets()), None)
+        """Reads the newest set, with the LSNs and the time that its increments reach.
+
+        Raises ``PerdureError`` if that fails.
+        """
+        sets = await self._repository.sets()
+        return await self._repository.call(partial(find_end, document=sets[0])) if sets else None
 
     async def create(self) -> SnapshotSet:
         """Takes a snapshot set on demand.
@@ -232,7 +216,16 @@ class SnapshotScheduler:
         Raises:
             PerdureError: The set couldn't be taken.
         """
-        task = asyncio.ensure_future(self._create())
+        return await self._request(self._create_anywhere())
+
+    async def create_for_peer(self) -> SnapshotSet:
+        """Takes a set that another node has requested. Raises like ``create``."""
+        if self._is_closed:
+            raise Unreachable("this node is stopping")
+        return await self._request(self._create())
+
+    async def _request(self, work: Awaitable[SnapshotSet]) -> SnapshotSet:
+        task = asyncio.ensure_future(work)
         self._requests.add(task)
         task.add_done_callback(self._on_created)
         return await asyncio.shield(task)
@@ -315,7 +308,7 @@ class SnapshotScheduler:
 
     @property
     def _needs_chain(self) -> bool:
-        return self._ports.backup is not None and self._ports.backup.needs_set(self._newest)
+        return self._backup is not None and self._backup.needs_set(self._newest)
 
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
         self._requests.discard(task)
@@ -345,13 +338,13 @@ class SnapshotScheduler:
         return max(latest.archived_lsn, min(named))
 
     def statistics(self) -> SnapshotStatistics:
-        known, backup = self._writer.latest, self._ports.backup
+        known, backup = self._writer.latest, self._backup
         retained = [item for latest in known.values() for item in latest.retained]
         return SnapshotStatistics(
             destination=self.destination,
             is_sound=self._is_sound,
             fault=self._fault,
-            is_taking=self._lock.locked(),
+            is_taking=self._lock.locked() or bool(self._requests),
             sets_taken=self._sets_taken,
             failures=self._failures + self._health.losses,
             last_failure=self._last_failure,
@@ -385,6 +378,7 @@ class SnapshotScheduler:
 
     async def aclose(self) -> None:
         """Cancels any on-demand snapshots. Their unpublished uploads are deleted later."""
+        self._is_closed = True
         await cancel_and_wait(*self._requests)
 
     # --- Scheduling -----------------------------------------------------------------------------
@@ -400,18 +394,46 @@ class SnapshotScheduler:
             if self._health.damage is not None:
                 await self._take("repair")
             coordinator = self._ports.coordinator
-            if coordinator is None:
-                if self._needs_chain:
-                    await self._take("chain")
-                elif await self._is_set_due():
-                    await self._take("due")
-                return
-            if coordinator.is_responsible and await self._is_set_due():
-                await self._read_sets()  # the previous controller may have taken it
-                if await self._is_set_due():
-                    await self._take("due")
-            elif self._age_ms(self._sets_read_at) >= SNAPSHOT_SETS_READ_MS:
-                await self._read_sets()
+            if coordinator is not None:
+                is_due = coordinator.is_responsible and await self._find_reason()
+                # The previous controller may have taken the set that seems to be due.
+                if is_due or self._age_ms(self._sets_read_at) >= SNAPSHOT_SETS_READ_MS:
+                    await self._read_sets()
+                if not is_due:
+                    return
+            if reason := await self._find_reason():
+                await self._take(reason)
+
+    async def _find_reason(self) -> str | None:
+        """Returns why a set should be taken now, or None."""
+        is_new_cluster = self._ports.coordinator is not None and not self.sets
+        is_ready = not is_new_cluster or self._have_partitions_settled()
+        if is_ready and self._needs_chain:
+            return "chain"
+        return "due" if await self._is_set_due() else None
+
+    async def _create_anywhere(self) -> SnapshotSet:
+        coordinator = self._ports.coordinator
+        try:
+            if coordinator is not None and (name := await coordinator.ask_controller()):
+                return await self._read_created(name)
+        except PerdureError as error:
+            self._note_failure(error)
+            raise
+        return await self._create()
+
+    async def _read_created(self, name: str) -> SnapshotSet:
+        async with self._lock:
+            await self._follow_recovery()
+            read = partial(read_set, name=name, fingerprint=self._repository.owner.fingerprint)
+            if (document := await self._repository.call(read)) is None:
+                raise SnapshotsUnavailable(
+                    f"the controller has saved the set {name}, but it isn't in {self.destination}: "
+                    "check that all nodes have the same snapshots.destination"
+                )
+            await self._read_sets()
+            self._last_failure = None
+            return document
 
     async def _create(self) -> SnapshotSet:
         async with self._lock:
@@ -452,9 +474,13 @@ class SnapshotScheduler:
 
         Such a chain may end with a clean stop, so a restore would wrongly appear to be complete.
         """
-        is_covered = self.sets and (self.sets[0].log is None or self._ports.backup is not None)
-        if is_covered or self._policy.interval_ms is None:
+        cluster = self._ports.cluster_backup
+        has_chains = cluster.is_active if cluster is not None else self._ports.backup is not None
+        if self.sets and (self.sets[0].log is None or has_chains):
             return False
+        return self._policy.interval_ms is not None and self._have_partitions_settled()
+
+    def _have_partitions_settled(self) -> bool:
         if (coordinator := self._ports.coordinator) is not None:
             started = sum(lsn > 0 for lsn in coordinator.applied().values())
             if started < self._repository.owner.partition_count:
@@ -502,7 +528,7 @@ class SnapshotScheduler:
         latest = self._writer.latest.items()
         return any(item.newest_lsn > lsns_in_set.get(partition, 0) for partition, item in latest)
 
-    def _is_cluster_due(self, coordinator: SnapshotCoordinator) -> bool:
+    def _is_cluster_due(self, coordinator: "ClusterSnapshots") -> bool:
         """Returns True if the cluster is due for a new snapshot set.
 
         A set is due as soon as any partition meets the snapshot policy. Elapsed time and new
@@ -647,7 +673,7 @@ class SnapshotScheduler:
         after = self._cursor.after
         stored = await self._repository.call(lambda store: list(store.list(LOG_PREFIX, after)))
         self._cursor.advance(stored)
-        if self.sets and self.sets[0].name == self._last_saved and not self._needs_chain:
+        if await self._has_last_set():
             kept, doubts = max(RECENT_SETS_MIN, self.retain), self._repository.doubts
             find = partial(
                 find_old_increments, stored=stored, recent=self._recent, kept=kept, doubts=doubts
@@ -656,15 +682,22 @@ class SnapshotScheduler:
             self._is_pruning_due |= is_stale  # The listing may be just as stale after the next set.
             await self._repository.call(partial(delete_increments, keys=unused))
 
+    async def _has_last_set(self) -> bool:
+        newest, backup = self._newest, self._backup
+        if newest is None or newest.name != self._last_saved:
+            return False
+        return (backup is None or await backup.is_last_begun(newest)) and newest == self._newest
+
     async def _delete_erased_increments(self, lsns: Mapping[int, int]) -> bool:
         """Returns True once no increment from before an erasure is stored or on its way."""
         # Look at the queue first, so that an upload can't slip between the two checks.
-        backup = self._ports.backup
-        pending = backup.pending_positions() if backup is not None else []
+        pending = await self._backup.find_pending() if self._backup is not None else []
         self._cursor.rewind()
         await self._prune_increments()
-        stored = await self._repository.call(list_increments)
-        return not has_erased_data([*pending, *stored], self._recent, lsns)
+        stored, recent = await self._repository.call(list_increments), self._recent
+        if self._ports.coordinator is not None:  # Another node may just have replaced the sets.
+            recent = await self._repository.sets()
+        return not has_erased_data([*pending, *stored], recent, lsns)
 
     # --- Taking ---------------------------------------------------------------------------------
 
@@ -692,9 +725,10 @@ class SnapshotScheduler:
             members, (registry, registers), cut = await self._take_local(series)
         else:
             pinned = await self._retire_sets(series)
-            members, current_registers = await ports.coordinator.take(pinned, ports.read_registers)
+            freeze = partial(self._cut_cluster, created_ms)
+            members, taken = await ports.coordinator.take(pinned, freeze)
+            created_ms, (registry, registers), cut = taken
             await self._check_retained(members)
-            (registry, registers), cut = registers_to_save(current_registers), None
         document = SnapshotSet(
             fingerprint=owner.fingerprint,
             id=f"{ports.entropy.bits(64):016x}",
@@ -714,12 +748,21 @@ class SnapshotScheduler:
         await self._health.check_members(document)  # A broken set must not displace an intact one.
         await self._finish(document)
         await self._health.check_saved(document, cut)
-        if ports.backup is not None and cut is not None:
-            ports.backup.on_set_saved(cut)
+        if self._backup is not None and cut is not None:
+            self._backup.on_set_saved(cut)
         await self._delete_sets(OldSets())
         took_ms = round((ports.clock.monotonic() - began) * 1000)
         log.info("snapshots.taken", set=document.name, reason=reason, took_ms=took_ms)
         return document
+
+    async def _cut_cluster(
+        self, now_ms: int, freeze: "Freeze"
+    ) -> tuple[int, SavedRegisters, Cut | None]:
+        if (backup := self._ports.cluster_backup) is not None and await backup.needs_claims():
+            return await backup.cut(freeze, now_ms)
+        await freeze()
+        # These are read afterwards, so that they have every deployment that the tables refer to.
+        return now_ms, registers_to_save(await self._ports.read_registers()), None
 
     async def _describe_predecessor(self, cut: Cut | None) -> Predecessor | None:
         if (newest := self._newest) is None:

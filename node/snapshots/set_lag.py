@@ -1,4 +1,4 @@
-"""Estimates how far the newest set is behind, for nodes without continuous backup.
+"""Estimates how far the newest set is behind, without its increments.
 
 Changes are found by comparison, so their exact time is unknown. The lag counts from the last moment
 at which there were none, and therefore errs on the high side.

@@ -11,7 +11,7 @@ import asyncio
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import IO, Protocol, TypeVar
 
 import msgspec
 
@@ -25,6 +25,9 @@ from perdure.core.executor import Executor, run_in_executor, submit_to_executor
 from perdure.core.limits import DISK_FREE_BYTES_MIN, MIB, TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.meta import META_KEY, Meta
+from perdure.node.snapshots.log_tail import DOWNLOADS_MAX
+from perdure.node.snapshots.restored_cluster import RestoredFrom
+from perdure.node.snapshots.restored_tail import RestoredTail
 from perdure.node.snapshots.row_chunks import Row
 from perdure.node.snapshots.snapshot_files import (
     check_tables,
@@ -34,6 +37,7 @@ from perdure.node.snapshots.snapshot_files import (
 )
 from perdure.node.snapshots.snapshot_format import Retained, SnapshotSet
 from perdure.node.snapshots.table_backup import ImagePart
+from perdure.storage.kv_store import KeyValueStore
 from perdure.storage.object_store import ObjectStore
 
 log = logger("snapshots")
@@ -47,6 +51,10 @@ class Unpacked(Protocol):
     @property
     def meta(self) -> Meta:
         """The metadata row, which is used to check these tables against the manifest."""
+        ...
+
+    def update(self, change: Callable[[KeyValueStore], None]) -> None:
+        """Lets a function write to the tables."""
         ...
 
     def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[Row]:
@@ -73,6 +81,13 @@ class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str
     # The set that this cluster was restored from, or None to use any published snapshot.
     document: SnapshotSet | None = None
+    # If increments were restored too, this returns them, and ``lsns`` says where they end.
+    open_tail: Callable[[], RestoredTail] | None = None
+    lsns: tuple[int, ...] = ()
+
+    def reach(self, partition: int, snapshot: Retained) -> int:
+        """Returns the LSN of the tables that a snapshot leads to."""
+        return self.lsns[partition] if self.lsns else snapshot.lsn
 
     def retained(self, partition: int) -> Sequence[Retained]:
         """Returns the partition's snapshots, newest first. This call blocks."""
@@ -81,6 +96,23 @@ class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
             return [item.snapshot for item in members if item.partition == partition]
         latest = read_latest(self.store, partition, self.fingerprint)
         return latest.retained if latest is not None else ()
+
+
+def origin_store(
+    store: ObjectStore,
+    origin: RestoredFrom,
+    open_file: Callable[[], IO[bytes]],
+    downloads_max: int = DOWNLOADS_MAX,
+) -> SnapshotStore:
+    """Describes the backup that a cluster was restored from. See ``RestoredTail``."""
+    document, count = origin.document, origin.increments
+    return SnapshotStore(
+        store=store,
+        fingerprint=document.fingerprint,
+        document=document,
+        open_tail=partial(RestoredTail, store, document, count, open_file, downloads_max),
+        lsns=origin.lsns,
+    )
 
 
 class SnapshotSource:
@@ -110,6 +142,8 @@ class SnapshotSource:
         self._unpack = unpack
         self._fingerprint = fingerprint
         self._free_bytes = free_bytes
+        self._tail: RestoredTail | None = None  # kept until no search is running
+        self._searches = 0
 
     async def rows(self, partition: int, lsn_min: int) -> AsyncGenerator[list[Row], None]:
         """Downloads a snapshot at ``lsn_min`` or later, and yields batches of rows in key order.
@@ -118,7 +152,13 @@ class SnapshotSource:
             SnapshotNotFound: No snapshot is recent enough.
             PerdureError: A snapshot exists but is unusable.
         """
-        image = await self._find(partition, lsn_min)
+        self._searches += 1
+        try:
+            image = await self._find(partition, lsn_min)
+        finally:
+            self._searches -= 1
+            if not self._searches:
+                self._tail = None
         try:
             lower = b""
             while rows := await run_in_executor(
@@ -139,9 +179,9 @@ class SnapshotSource:
             except PerdureError as error:
                 failure = error
                 continue
-            newest = max([newest, *(item.lsn for item in retained)])
+            newest = max([newest, *(source.reach(partition, item) for item in retained)])
             for item in retained:
-                if item.lsn >= lsn_min:
+                if source.reach(partition, item) >= lsn_min:
                     try:
                         return await self._get(source, partition, item)
                     except PerdureError as error:
@@ -153,9 +193,12 @@ class SnapshotSource:
         )
 
     async def _get(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
+        tail = None
+        if source.open_tail is not None and source.reach(partition, retained) > retained.lsn:
+            tail = self._tail = self._tail or source.open_tail()
         # A download can't be interrupted, so on cancellation we delete its result afterwards.
         fetching = submit_to_executor(
-            self._threads, partial(self._fetch, source, partition, retained)
+            self._threads, partial(self._fetch, source, partition, retained, tail)
         )
         try:
             return await asyncio.shield(fetching)
@@ -170,7 +213,9 @@ class SnapshotSource:
     def _discard(self, image: Unpacked) -> None:
         self._disk_threads.submit(image.discard, _ignore, _ignore)
 
-    def _fetch(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
+    def _fetch(
+        self, source: SnapshotStore, partition: int, retained: Retained, tail: RestoredTail | None
+    ) -> Unpacked:
         manifest = read_usable_manifest(source.store, partition, retained, source.fingerprint)
         if self._free_bytes() - manifest.size < DISK_FREE_BYTES_MIN:
             # Otherwise every retry would fill the disk and block writes to the log.
@@ -180,21 +225,26 @@ class SnapshotSource:
             )
         try:
             image = self._unpack(partition, self._count(get_image(source.store, manifest)))
+            try:
+                check_tables(manifest, image.meta)
+                if tail is not None:
+                    image.update(partial(tail.replay, partition, self._note_progress))
+            except BaseException:  # bulkhead: deletes the tables, then raises the error again
+                image.discard()
+                raise
         except OSError as error:
             raise SnapshotsUnavailable(
                 f"there is not enough disk space for a snapshot: {error}"
             ) from error
-        try:
-            check_tables(manifest, image.meta)
-        except SnapshotDamaged:
-            image.discard()
-            raise
         return image
 
     def _count(self, parts: Iterator[ImagePart]) -> Iterator[ImagePart]:
         for part in parts:
-            self.parts_downloaded += 1
+            self._note_progress()
             yield part
+
+    def _note_progress(self) -> None:
+        self.parts_downloaded += 1
 
     def _adopt(self, row: Row) -> Row:
         if row[0] != META_KEY:

@@ -22,7 +22,7 @@ class BackupStatistics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeriodicStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a backup that consists only of sets."""
+    """How far the newest set is behind, without its increments."""
 
     # The age of the oldest change that the newest set lacks, or 0 if there is none.
     lag_ms: int
@@ -49,5 +49,5 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     archived: dict[int, int]
     # None unless continuous backup is active.
     backup: BackupStatistics | None = None
-    # None while continuous backup is active.
+    # None while a single node's continuous backup is active.
     periodic: PeriodicStatistics | None = None

@@ -17,7 +17,14 @@ from perdure.core.errors import SnapshotDamaged
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots.row_chunks import Row
 from perdure.storage.disk import make_durable_folder, sync_path
-from perdure.storage.kv_store import LmdbBackup, LmdbStore, MapFull, read_rows, read_value
+from perdure.storage.kv_store import (
+    KeyValueStore,
+    LmdbBackup,
+    LmdbStore,
+    MapFull,
+    read_rows,
+    read_value,
+)
 
 TABLES_FILE = "data.mdb"
 _UPPER = b"\xff"  # above all table numbers
@@ -142,6 +149,13 @@ class UnpackedTables:
             shutil.rmtree(folder, ignore_errors=True)
             raise
         self._state = self._env.snapshot()
+
+    def update(self, change: Callable[[KeyValueStore], None]) -> None:
+        self._state.close()  # The map can't grow while it is being read.
+        try:
+            change(self._env)
+        finally:
+            self._state = self._env.snapshot()
 
     def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
         return self._state.scan(lower, _UPPER, rows_max, bytes_max)

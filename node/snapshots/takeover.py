@@ -65,6 +65,10 @@ class Takeover(msgspec.Struct, frozen=True):
     # The destination heads that the cluster may supersede.
     heads: tuple[Head, ...] = ()
 
+    def after_replay(self, reached: SnapshotSet) -> "Takeover":
+        """Returns a copy with the LSNs after the increments, which the new generation records."""
+        return Takeover(msgspec.structs.replace(self.source, members=reached.members), self.heads)
+
 
 class Survey(msgspec.Struct, frozen=True):
     """A summary of a snapshot destination: its generations (newest first) and its newest set."""

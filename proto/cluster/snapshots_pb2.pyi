@@ -89,3 +89,96 @@ class ReplaceSnapshots(_message.Message):
 class SnapshotsReplaced(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class AppliedLsns(_message.Message):
+    __slots__ = ("lsns",)
+    class LsnsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    LSNS_FIELD_NUMBER: _ClassVar[int]
+    lsns: _containers.ScalarMap[int, int]
+    def __init__(self, lsns: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class GetApplied(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class Mark(_message.Message):
+    __slots__ = ("token", "partitions")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    partitions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, token: _Optional[int] = ..., partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Unmarked(_message.Message):
+    __slots__ = ("pause_us",)
+    PAUSE_US_FIELD_NUMBER: _ClassVar[int]
+    pause_us: int
+    def __init__(self, pause_us: _Optional[int] = ...) -> None: ...
+
+class Unmark(_message.Message):
+    __slots__ = ("token",)
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    def __init__(self, token: _Optional[int] = ...) -> None: ...
+
+class BackupNotice(_message.Message):
+    __slots__ = ("claim_number", "saved", "has_set", "upload_failure", "mark_failure")
+    CLAIM_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    SAVED_FIELD_NUMBER: _ClassVar[int]
+    HAS_SET_FIELD_NUMBER: _ClassVar[int]
+    UPLOAD_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    MARK_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    claim_number: int
+    saved: BackupPosition
+    has_set: bool
+    upload_failure: str
+    mark_failure: str
+    def __init__(self, claim_number: _Optional[int] = ..., saved: _Optional[_Union[BackupPosition, _Mapping]] = ..., has_set: _Optional[bool] = ..., upload_failure: _Optional[str] = ..., mark_failure: _Optional[str] = ...) -> None: ...
+
+class BackupWanted(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class PendingIncrements(_message.Message):
+    __slots__ = ("positions",)
+    POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    positions: _containers.RepeatedCompositeFieldContainer[ChainPosition]
+    def __init__(self, positions: _Optional[_Iterable[_Union[ChainPosition, _Mapping]]] = ...) -> None: ...
+
+class GetPendingIncrements(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SetCreated(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class CreateSet(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class BackupPosition(_message.Message):
+    __slots__ = ("unsafe_closes", "register_changes", "lsns")
+    UNSAFE_CLOSES_FIELD_NUMBER: _ClassVar[int]
+    REGISTER_CHANGES_FIELD_NUMBER: _ClassVar[int]
+    LSNS_FIELD_NUMBER: _ClassVar[int]
+    unsafe_closes: int
+    register_changes: int
+    lsns: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, unsafe_closes: _Optional[int] = ..., register_changes: _Optional[int] = ..., lsns: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class ChainPosition(_message.Message):
+    __slots__ = ("chain", "number")
+    CHAIN_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    chain: str
+    number: int
+    def __init__(self, chain: _Optional[str] = ..., number: _Optional[int] = ...) -> None: ...

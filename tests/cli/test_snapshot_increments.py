@@ -14,7 +14,6 @@ from tests.support.snapshot_tails import LATER_CHAIN, SET_LSN, Chain, counter_re
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.errors import (
-    InvalidConfiguration,
     NewerSnapshotsExist,
     SnapshotDamaged,
     SnapshotForeign,
@@ -207,12 +206,12 @@ def test_cluster_refuses_to_leave_out_increments(machine: Machine) -> None:
         return plan_restore(replace(machine.config(**settings), etcd=etcd))[1]
 
     assert plan().heads
-    with pytest.raises(InvalidConfiguration, match="single node"):
-        plan(restore_until=1000)
     machine.chain.append()
-    with pytest.raises(NewerSnapshotsExist, match="create --final"):
-        plan()
-    assert plan(restore_discard=machine.chain.document.name).heads
+    assert plan().heads
+    name = machine.chain.document.name
+    with pytest.raises(NewerSnapshotsExist, match="further changes"):
+        plan(restore_set=name)
+    assert plan(restore_set=name, restore_discard=name).heads
 
 
 def test_split_refuses_to_leave_out_increments(machine: Machine, tmp_path: Path) -> None:

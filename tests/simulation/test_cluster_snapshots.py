@@ -49,17 +49,17 @@ def test_snapshot_outcomes_occur() -> None:
     assert any(what.startswith("no set") for what in happened), happened
 
 
-_freeze = SnapshotBarrier._freeze
+_pause, _freeze = SnapshotBarrier._pause, SnapshotBarrier._freeze
 
 
 def _skip_pause(self: SnapshotBarrier, cut: _Cut) -> tuple[MessageCounters, ...]:
     """Reports all leaders as paused without pausing any."""
-    cut.is_paused = True
     return ()
 
 
 async def _freeze_when_it_suits(self: SnapshotBarrier, cut: _Cut) -> tuple[MessageCounters, ...]:
     await asyncio.sleep(0.3 * min(item.processor.partition for item in cut.partitions))
+    _pause(self, cut)
     return await _freeze(self, cut)
 
 

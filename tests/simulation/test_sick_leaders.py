@@ -10,7 +10,6 @@ from tests.simulation.harness.cluster.cluster_machine import ClusterLife
 from tests.simulation.harness.cluster.cluster_snapshots import ClusterWithSnapshots
 from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.object_store import BucketFaults
-from tests.simulation.harness.environment.table_backup import no_registers
 from tests.simulation.harness.leadership.large_cluster import simulate
 
 from perdure.core.errors import PerdureError
@@ -63,7 +62,7 @@ def _take_sets(afflict: Callable[[SnapshotBarrier], None]) -> list[tuple[bool, b
             await asyncio.sleep(3)
             is_leading = bool(victim.plane.leaderships.led())
             try:
-                await coordinator.take(frozenset(), no_registers)
+                await coordinator.take(frozenset(), lambda freeze: freeze())
             except PerdureError:
                 outcomes.append((is_leading, True))
             else:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from tests.simulation.harness.cluster.cluster_faults import PLAIN
 from tests.simulation.harness.cluster.cluster_machine import ClusterLife
-from tests.simulation.harness.cluster.cluster_snapshots import ClusterWithSnapshots, no_registers
+from tests.simulation.harness.cluster.cluster_snapshots import ClusterWithSnapshots
 from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.object_store import BucketFaults, SimObjectStore
 from tests.simulation.harness.node.simulated_node import PARTITIONS
@@ -63,7 +63,7 @@ def test_snapshot_waits_for_the_new_leader() -> None:
             while leader.host.gateway.leads(0):  # noqa: ASYNC110
                 await asyncio.sleep(0.0001)
             coordinator = other.host.snapshot_coordinator()
-            members, _ = await coordinator.take(frozenset(), no_registers)
+            members, _ = await coordinator.take(frozenset(), lambda freeze: freeze())
             assert len(members) == PARTITIONS
             assert other.host.gateway.leads(0)
 

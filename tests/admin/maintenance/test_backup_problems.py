@@ -30,7 +30,7 @@ def test_equal_or_unreported_settings_are_no_problem(settings):
     ("settings", "expected"),
     [
         ([UNSET, USUAL, USUAL], "snapshots.destination is not set on {0},"),
-        ([UNSET, UNSET, USUAL], "snapshots.destination is not set on {0} and {1},"),
+        ([UNSET, UNSET, USUAL], "snapshots.destination is not set on {0}, {1},"),
         ([BackupSettings(8, 1), USUAL, USUAL], "snapshots.destination on {0} differs"),
         ([USUAL, BackupSettings(7, 2), USUAL], "snapshots.key-file on {1} differs"),
         ([USUAL, USUAL, BackupSettings(7, 0)], "snapshots.key-file on {2} differs"),

@@ -5,10 +5,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from click.testing import CliRunner
 from msgspec.structs import replace
 
-from perdure.cli.cluster import cluster as cluster_commands
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.raft.member_storage import provision
@@ -244,11 +242,3 @@ def test_promoted_partition_register_is_valid_chain(tmp_path: Path) -> None:
     assert opened is not None
     assert opened.base_lsn < meta.trim_lsn
     assert segment_chain.trim_prefix(meta, meta.trim_lsn) == meta
-
-
-def test_command_says_that_continuous_backup_ends(tmp_path: Path) -> None:
-    make_single(tmp_path / "n1", 12)
-    members = "cluster.members=" + ",".join(map("=".join, MEMBERS))
-    options = ["--base-dir", str(tmp_path), "--node-name", "n1", "--set", members]
-    result = CliRunner().invoke(cluster_commands, ["promote", *options], catch_exceptions=False)
-    assert "Continuous backup" in result.output

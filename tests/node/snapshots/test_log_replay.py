@@ -13,7 +13,7 @@ from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import outbox_counter
 from perdure.node.snapshots.increment_format import Increment
-from perdure.node.snapshots.log_replay import replay
+from perdure.node.snapshots.log_replay import replay, replay_partition, trace
 from perdure.node.snapshots.snapshot_format import ChainPosition, Retained, SetMember
 from perdure.storage.memory import MemoryStore
 
@@ -95,3 +95,19 @@ def test_full_memtable_is_flushed_during_the_replay(stores, monkeypatch, limit, 
 
     monkeypatch.setattr("perdure.node.snapshots.log_replay.MEMTABLE_FLUSH_BYTES", limit)
     replay(DOCUMENT, increments(), stores)
+
+
+def test_trace_predicts_the_result_of_a_replay(stores):
+    increments = [increment(counter_record(1), registers=(b"a", {})), increment(counter_record(2))]
+    assert trace(DOCUMENT, increments) == (replay(DOCUMENT, increments, stores), 2)
+
+
+@pytest.mark.parametrize("changes", [{"lsn": SET_LSN}, {"lsn": SET_LSN + 2}, {"partition": 2}])
+def test_trace_rejects_records_that_do_not_continue_the_set(changes):
+    with pytest.raises(SnapshotDamaged, match="out of sequence"):
+        trace(DOCUMENT, [increment(replace(counter_record(1), **changes))])
+
+
+def test_one_partition_is_replayed_and_flushed(stores):
+    replay_partition(DOCUMENT, 0, map(counter_record, (1, 2)), stores[0])
+    assert flushed_state(stores[0]) == [b"2"]

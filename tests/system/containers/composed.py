@@ -14,6 +14,7 @@ from tests.system.containers.calls import Address, Calls
 from tests.system.containers.engine import DOCKER, Engine
 from tests.system.containers.lab import output, preparing, run, say
 from tests.system.containers.recipe import Recipe, read_recipe
+from tests.system.containers.transfers import Transfers
 from tools.repository import ROOT
 
 _FILE = ROOT / "deploy" / "compose.yaml"
@@ -296,25 +297,35 @@ def _remove_node(stack: Stack) -> None:
 
 
 def _restore(stack: Stack, folder: Path) -> None:
-    say("restoring the cluster from its store, after the loss of all volumes")
+    say("restoring the cluster from its store, after the loss of all volumes under load")
     options = CallOptions(idempotency_key="before")
     ingress = Ingress("http://127.0.0.1:8081")
     before = ingress.call("Greeter", "greet", "Ada", options)
     assert before.status == 200, before
-    say(f"  {stack.perdure('snapshots', 'create').strip()}")
-    stack.remove(*_NODES)
+    stack = _start_with_bank(stack, folder / "bank.json", {})
+    transfers = Transfers("http://127.0.0.1:8081", "http://127.0.0.1:9071")
+    transfers.start()
     stack.erase(*_NODES)
+    transfers.join()
     settings = {"PERDURE_CLUSTER__RESTORE_FROM": "s3://perdure/compose"}
-    changes = folder / "restored.json"
-    changes.write_text(
-        json.dumps({"services": {name: {"environment": settings} for name in _NODES}})
-    )
-    new = Stack(stack.engine, _FILE, changes)
-    new.start(*_NODES)
+    new = _start_with_bank(stack, folder / "restored.json", settings)
+    transfers.audit()
     after = ingress.call("Greeter", "greet", "Ada", options)
     assert (after.status, after.invocation_id) == (200, before.invocation_id), after
     with Calls("at the containers' addresses", lambda: new.addresses):
         new.perdure("snapshots", "create")
+
+
+def _start_with_bank(stack: Stack, changes: Path, settings: dict[str, str]) -> Stack:
+    service = {
+        "command": "server /bank/bank.py --processes 1",
+        "volumes": [f"{Path(__file__).with_name('bank')}:/bank:ro"],
+        "environment": settings,
+    }
+    changes.write_text(json.dumps({"services": dict.fromkeys(_NODES, service)}))
+    new = Stack(stack.engine, _FILE, changes)
+    new.start(*_NODES)
+    return new
 
 
 def _stop(stack: Stack) -> None:

@@ -144,7 +144,9 @@ async def _lose_acknowledged_calls(cluster: _FourNodes, ledger: Counters, stored
     await until(plan, lambda code: code == 0, details=n4.log_tail, timeout=SECONDS)
     code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes")
     assert code == 1 and "partitions 0, 1, 2" in messages and "that time may be lost" in messages
-    code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes --accept-data-loss")
+    # Continuous backup has usually saved some of the lost calls.
+    command = "cluster recover --lost n1,n2 --yes --accept-data-loss --ignore-snapshots"
+    code, _, messages = await run_on(n4, command)
     assert code == 0, messages
 
     kept = await _increment_counters(n4)

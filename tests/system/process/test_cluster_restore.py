@@ -1,14 +1,15 @@
 """Restores a cluster that lost all disks from its bucket alone.
 
-Three nodes take a consistent set of snapshots under load. Then all are killed, and their disks
-deleted. Three new nodes that know only the bucket must form a new cluster with that state. All
-invocations that were acknowledged before the set was requested must be there, and unfinished ones
-must complete. Messages between partitions must be neither lost nor repeated.
+Three nodes take a set and increments under load. Then all are killed, and their disks deleted.
+Three new nodes that know only the bucket must form a new cluster with that state. All invocations
+that were reported as backed up must be there, and unfinished ones must complete. Messages between
+partitions must be neither lost nor repeated.
 """
 
 import asyncio
 import json
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,18 @@ async def create_snapshots(run: ClusterRun) -> str:
     return str(document["name"])
 
 
+async def wait_backed_up(admin_port: int) -> None:
+    """Waits until a node reports that everything up to now can be restored."""
+    began = time.monotonic()
+
+    async def is_backed_up() -> bool:
+        waited_ms = (time.monotonic() - began) * 1000
+        status = (await request(admin_port, "GET", "/perdure/snapshots")).json()
+        return status["backup_lag_ms"] < waited_ms
+
+    await until(is_backed_up)
+
+
 async def run_and_kill(run: ClusterRun) -> tuple[str, list[Submission], dict[str, object]]:
     """Runs a load, creates a set during it, continues, and kills all nodes."""
     await run.start()
@@ -39,11 +52,12 @@ async def run_and_kill(run: ClusterRun) -> tuple[str, list[Submission], dict[str
     tasks = [asyncio.ensure_future(run.client(number)) for number in range(_CLIENTS)]
     tasks.append(asyncio.ensure_future(run.resolve_awakeables(is_done)))
     await until(lambda: sum(bool(item.invocation) for item in run.submissions) >= _ACKNOWLEDGED)
-    acknowledged = [item for item in run.submissions if item.invocation]
-    known = {item.invocation: item.outcome for item in acknowledged if item.outcome is not None}
     name = await create_snapshots(run)
     count = len(run.submissions)
     await until(lambda: len(run.submissions) >= count + 10)
+    acknowledged = [item for item in run.submissions if item.invocation]
+    known = {item.invocation: item.outcome for item in acknowledged if item.outcome is not None}
+    await asyncio.gather(*(wait_backed_up(node.admin_port) for node in run.cluster.nodes))
     for node in run.cluster.nodes:
         node.kill()
     for task in tasks:

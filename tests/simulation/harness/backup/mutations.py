@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from perdure.node.snapshots import continuous_backup, erasure_history
+from perdure.node.snapshots import chain_writer, continuous_backup, erasure_history
 from perdure.node.snapshots.backup_health import BackupHealth
 from perdure.node.snapshots.backup_queue import BackupQueue
 from perdure.node.snapshots.continuous_backup import ContinuousBackup
@@ -72,7 +72,7 @@ MUTATIONS = [
     Mutation(
         "one-moment",
         "increments include changed registers",
-        patch.object(continuous_backup, "encode_increment", _encode_without_registers),
+        patch.object(chain_writer, "encode_increment", _encode_without_registers),
         first_seed=5,
     ),
     Mutation(

@@ -23,6 +23,7 @@ from functools import partial
 
 from tests.simulation.harness.cluster.cluster_seed import (
     Setting,
+    backup_setting_of,
     permanent_setting_of,
     plan_of,
     run_seed,
@@ -79,7 +80,7 @@ def main(arguments: list[str]) -> int:
     options = _parse(arguments)
     logging.disable(logging.CRITICAL)
     gc.set_threshold(50_000, 20, 50)
-    draw: Draw = setting_of
+    draw: Draw = backup_setting_of if options.backup else setting_of
     if options.permanent is not None:
         draw = partial(permanent_setting_of, kinds=options.permanent or KINDS)
     if options.only is not None:
@@ -101,6 +102,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--only", type=int, help="run one and print its plan")
     parser.add_argument("--shrink", type=int, help="reduce the failure of one seed")
     parser.add_argument("--permanent", nargs="*", choices=KINDS, help="default: all kinds")
+    parser.add_argument("--backup", action="store_true", help="back up and restore the clusters")
     return parser.parse_args(arguments)
 
 
@@ -188,6 +190,8 @@ def _how_to_repeat(setting: Setting) -> tuple[str, str]:
     command = f"PYTHONHASHSEED=0 {sys.executable} -m tests.simulation.harness.cluster.cluster_run"
     if setting.permanent_fault:
         command += f" --permanent {setting.permanent_fault}"
+    if setting.has_backup:
+        command += " --backup"
     seed = setting.seed
     return f"repeat: {command} --only {seed}", f"shrink: {command} --shrink {seed}"
 

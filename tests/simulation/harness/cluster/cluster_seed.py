@@ -9,9 +9,10 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
+from tests.simulation.harness.cluster.backed_up_cluster import BackedUpCluster
 from tests.simulation.harness.cluster.cluster_faults import (
     DARK,
     PLAIN,
@@ -64,6 +65,7 @@ class Setting:
     held_share: float = 0.0
     relayed_share: float = 0.0
     permanent_fault: str = ""  # the kind of fault that follows the temporary ones, if any
+    has_backup: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +93,11 @@ def setting_of(seed: int) -> Setting:
         has_drawn_limits=dice.random() < 0.3,
         held_share=0.3 if dice.random() > 0.5 else 0.0,
     )
+
+
+def backup_setting_of(seed: int) -> Setting:
+    """Draws the parameters of a seed with continuous backup."""
+    return replace(setting_of(seed), has_backup=True)
 
 
 def permanent_setting_of(seed: int, kinds: Sequence[str] = KINDS) -> Setting:
@@ -155,6 +162,8 @@ def run_seed(setting: Setting, omissions: Omissions | None = None, schedule: int
     async def main(loop: SimLoop) -> None:
         kind = setting.permanent_fault
         make_world = partial(DegradedCluster, kind=kind) if kind else SimulatedCluster
+        if setting.has_backup:
+            make_world = BackedUpCluster
         world = make_world(
             loop, setting.seed, setting.shape, setting.kinds, setting.faults, omissions
         )

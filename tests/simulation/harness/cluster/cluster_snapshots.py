@@ -12,9 +12,11 @@ add exactly once.
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
+from io import BytesIO
 
 import msgspec
 from msgspec.structs import replace
@@ -23,16 +25,18 @@ from tests.simulation.harness.cluster.cluster_monitor import Monitor
 from tests.simulation.harness.cluster.simulated_cluster import (
     FINGERPRINT,
     THREE,
+    Omissions,
     Shape,
     SimulatedCluster,
 )
+from tests.simulation.harness.environment.disk import SimDisk
 from tests.simulation.harness.environment.loop import SimLoop
 from tests.simulation.harness.environment.object_store import (
     BucketFaults,
     SimBucket,
     SimObjectStore,
 )
-from tests.simulation.harness.environment.ports import SimEntropy
+from tests.simulation.harness.environment.ports import SimEntropy, SimStore, SimTables
 from tests.simulation.harness.environment.table_backup import (
     SMALL_CHUNKS,
     SimHeldTables,
@@ -61,15 +65,19 @@ from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.timers import inbound_counter
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.scrubber import touch_partitions
+from perdure.node.snapshots.increment_format import Increment
+from perdure.node.snapshots.log_replay import replay
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.restored_cluster import restored_registers
+from perdure.node.snapshots.restored_cluster import read_origin, restored_registers
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.snapshot_format import SnapshotSet
-from perdure.node.snapshots.snapshot_source import Row, SnapshotSource, SnapshotStore
+from perdure.node.snapshots.snapshot_source import Row, SnapshotSource, SnapshotStore, origin_store
 from perdure.node.snapshots.table_backup import ImagePart
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.storage.kv_store import KeyValueStore
+from perdure.storage.object_store import ObjectStore
 
 _NEW_FINGERPRINT = "ef" * 16
 
@@ -80,6 +88,12 @@ class SimUnpacked:
     def __init__(self, _partition: int, parts: Iterator[ImagePart]) -> None:
         self._rows = sorted(rows_of(parts).items())
         self.meta = msgspec.msgpack.decode(dict(self._rows)[META_KEY], type=Meta)
+
+    def update(self, change: Callable[[KeyValueStore], None]) -> None:
+        tables = SimTables(SimDisk(random.Random(1)))
+        tables.committed = dict(self._rows)
+        Context().run(change, SimStore(tables))  # The monitor only watches the replicas' tables.
+        self._rows = sorted(tables.committed.items())
 
     def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[Row]:
         return [row for row in self._rows if row[0] >= lower][:7]  # a few per chunk
@@ -148,10 +162,19 @@ class ClusterWithSnapshots(SimulatedCluster):
     ``luck``: random numbers besides ``dice``, so that the cluster's own history stays the same.
     """
 
+    records_per_set: tuple[int | None, ...] = (1, 10, 40)
+    operator_pauses: tuple[float, ...] = (0.1, 0.7, 3.0, 9.0)
+
     def __init__(
-        self, loop: SimLoop, seed: int, kinds: tuple[str, ...], shape: Shape = THREE
+        self,
+        loop: SimLoop,
+        seed: int,
+        kinds: tuple[str, ...],
+        shape: Shape = THREE,
+        faults: int = 8,
+        omissions: Omissions | None = None,
     ) -> None:
-        super().__init__(loop, seed, shape, kinds)
+        super().__init__(loop, seed, shape, kinds, faults, omissions)
         self.luck = random.Random(f"snapshots {seed}")
         self.bucket = SimBucket(now_ms=lambda: 1_700_000_000_000 + int(loop.time() * 1000))
         self.watch = BucketWatch(self.bucket)
@@ -169,11 +192,10 @@ class ClusterWithSnapshots(SimulatedCluster):
 
     def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
         luck = random.Random(self.luck.getrandbits(64))
-        faults = BucketFaults() if luck.random() < 0.5 else BucketFaults.draw(luck)
-        store, threads = SimObjectStore(self.bucket, luck, faults), life.make_thread(luck)
         owner = SnapshotOwner(
             fingerprint=FINGERPRINT, cluster="sim", partition_count=PARTITIONS, software="sim"
         )
+        store, threads = self.open_store(luck, owner), life.make_thread(luck)
         repository = RepositoryPorts(
             store=store,
             threads=threads,
@@ -202,6 +224,18 @@ class ClusterWithSnapshots(SimulatedCluster):
             snapshot_writer=writer,
         )
 
+    def open_store(self, luck: random.Random, owner: SnapshotOwner) -> ObjectStore:
+        """Returns a new process's client for the bucket."""
+        faults = BucketFaults() if luck.random() < 0.5 else BucketFaults.draw(luck)
+        return SimObjectStore(self.bucket, luck, faults)
+
+    def make_scheduler(
+        self, life: ClusterLife, ports: SnapshotSchedulerPorts, policy: SnapshotPolicy
+    ) -> SnapshotScheduler:
+        """Returns a scheduler that only takes sets, as it does until all nodes are upgraded."""
+        ports.coordinator._ports = replace(ports.coordinator._ports, is_upgraded=lambda: False)
+        return SnapshotScheduler(ports, policy, "sim")
+
     def _archived_lsn(self, life: ClusterLife, partition: int) -> int | None:
         snapshotter = self.snapshotters.get(life)
         return snapshotter.archived_lsn(partition) if snapshotter is not None else None
@@ -219,14 +253,14 @@ class ClusterWithSnapshots(SimulatedCluster):
             entropy=SimEntropy(luck),
             coordinator=life.host.snapshot_coordinator(),
         )
-        policy = SnapshotPolicy(interval_ms=None, records=luck.choice((1, 10, 40)))
-        snapshotter = self.snapshotters[life] = SnapshotScheduler(ports, policy, "sim")
+        policy = SnapshotPolicy(interval_ms=None, records=luck.choice(self.records_per_set))
+        snapshotter = self.snapshotters[life] = self.make_scheduler(life, ports, policy)
         life.supervisor.start("snapshots", snapshotter.run())
         life.supervisor.start("operator", self._create_often(snapshotter, luck))
 
     async def _create_often(self, snapshotter: SnapshotScheduler, luck: random.Random) -> None:
         while True:
-            await asyncio.sleep(luck.choice((0.1, 0.7, 3.0, 9.0)))
+            await asyncio.sleep(luck.choice(self.operator_pauses))
             known = Known.of(self.work.requests)
             try:
                 document = await snapshotter.create()
@@ -240,6 +274,9 @@ class ClusterWithSnapshots(SimulatedCluster):
         """Runs the cluster with faults, and then restores another one from the bucket."""
         await super().run()
         self.watch.raise_violation()
+        await self.restore()
+
+    async def restore(self) -> None:
         kept = self.watch.kept()
         if not kept:
             return
@@ -268,9 +305,15 @@ class RestoredWork(SimulatedNode):
 
 
 class RestoredCluster(SimulatedCluster):
-    """A cluster that is restored from a set."""
+    """A cluster that is restored from a set and some of its increments."""
 
-    def __init__(self, before: ClusterWithSnapshots, document: SnapshotSet, known: Known) -> None:
+    def __init__(
+        self,
+        before: ClusterWithSnapshots,
+        document: SnapshotSet,
+        known: Known,
+        increments: Sequence[Increment] = (),
+    ) -> None:
         seed = before.luck.getrandbits(32)
         super().__init__(before.loop, seed, before.shape, ("kill", "power", "freeze"), faults=2)
         self.fingerprint = _NEW_FINGERPRINT
@@ -279,9 +322,11 @@ class RestoredCluster(SimulatedCluster):
         self._before = before
         self._document = document
         self._known = known
+        self._increments = increments
         monitor = self.monitor
         monitor.applied_invocations |= before.monitor.applied_invocations
         stores = [before.watch.open(document, partition) for partition in range(PARTITIONS)]
+        replay(document, increments, stores)
         for partition, store in enumerate(stores):
             for source in range(PARTITIONS):
                 received = store.sequences.get(inbound_counter(source)) or 0
@@ -301,14 +346,15 @@ class RestoredCluster(SimulatedCluster):
             replication=self.shape.replication,
             partition_replicas=self.shape.replicas,
         )
-        for key, found in restored_registers("sim", self._document, cluster).items():
+        registers = restored_registers("sim", self._document, cluster, increments=self._increments)
+        for key, found in registers.items():
             await self.registers.cas(key, None, found.value)
+        self._origin = await read_origin(self.registers)
 
     def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
         luck = random.Random(self.dice.getrandbits(64))
         store, threads = SimObjectStore(self._before.bucket, luck), life.make_thread(luck)
-        document = self._document
-        source = SnapshotStore(store=store, fingerprint=document.fingerprint, document=document)
+        source = origin_store(store, self._origin, BytesIO, downloads_max=1)
         return replace(ports, snapshot_source=MonitoredSnapshotSource(life, [source], threads))
 
     async def run(self) -> None:

@@ -369,12 +369,11 @@ class SimulatedCluster:
 
     def _are_flushed(self, partition: int) -> bool:
         """True if all replicas have applied the same records and flushed them."""
-        processors = [
-            life.host.partitions[partition].processor for life in self._holders(partition)
-        ]
-        for processor in processors:
-            if not processor.is_flushed():
-                processor.flush(_nothing)
+        holders = self._holders(partition)
+        processors = [life.host.partitions[partition].processor for life in holders]
+        for life, processor in zip(holders, processors, strict=True):
+            if not processor.is_flushed():  # The monitor sees only what happens within a process.
+                life.context.copy().run(processor.flush, _nothing)
         positions = {(each.store.applied_lsn, each.store.durable_lsn) for each in processors}
         return len(positions) == 1 and all(each.is_flushed() for each in processors)
 

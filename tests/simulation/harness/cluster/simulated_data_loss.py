@@ -43,12 +43,8 @@ KEY = KEYS[0]
 PARTITION = partition_of(key_partition_key(KEY), PARTITIONS)
 
 
-class SimulatedDataLoss(SimulatedCluster):
-    """A cluster with reliable registers and logs that may lose their last records."""
-
-    def __init__(self, loop: SimLoop, seed: int, shape: Shape = WIDE, faults: int = 0) -> None:
-        super().__init__(loop, seed, shape, faults=faults)
-        self.is_flaky = False
+class OperatedCluster(SimulatedCluster):
+    """A cluster with the actions that scripted tests of data loss need."""
 
     async def eventually(self, condition: Callable[[], object]) -> None:
         """Like ``until``, but accepts broken partitions."""
@@ -158,6 +154,14 @@ class SimulatedDataLoss(SimulatedCluster):
     async def run_inside(self, life: ClusterLife, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine as part of this process."""
         return await self.loop.create_task(work, context=life.context.copy())
+
+
+class SimulatedDataLoss(OperatedCluster):
+    """A cluster with reliable registers and logs that may lose their last records."""
+
+    def __init__(self, loop: SimLoop, seed: int, shape: Shape = WIDE, faults: int = 0) -> None:
+        super().__init__(loop, seed, shape, faults=faults)
+        self.is_flaky = False
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,6 @@ from unittest.mock import patch
 
 from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.ports import SimEntropy
-from tests.simulation.harness.environment.table_backup import no_registers
 from tests.simulation.harness.leadership.cost_curve import announce_and_write_seldom, led_count
 from tests.simulation.harness.leadership.simulated_leadership import (
     FakeReplica,
@@ -149,7 +148,7 @@ async def _take_set(life: Life, barrier: EmptyBarrier) -> float | None:
     started = world.loop.time()
     for _ in range(SETS_MAX):
         try:
-            await coordinator.take(frozenset(), no_registers)
+            await coordinator.take(frozenset(), lambda freeze: freeze())
         except PerdureError:
             await asyncio.sleep(RETRY_SECONDS)
         else:

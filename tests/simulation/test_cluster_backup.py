@@ -1,0 +1,270 @@
+"""Continuous backup of simulated clusters: random faults, and one scenario for each rule."""
+
+import asyncio
+from itertools import count
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+from tests.simulation.harness.cluster.backed_up_cluster import BackedUpCluster
+from tests.simulation.harness.cluster.cluster_seed import backup_setting_of, run_seed
+from tests.simulation.harness.cluster.simulated_cluster import THREE
+from tests.simulation.harness.cluster.simulated_data_loss import PARTITION, WIDE, OperatedCluster
+from tests.simulation.harness.environment.loop import run
+from tests.simulation.harness.environment.object_store import BucketFaults
+from tests.simulation.harness.node.simulated_node import Violation
+from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
+
+from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
+from perdure.engine.commands.apply_version import CLUSTER_BACKUP
+from perdure.node.snapshots import log_ranges, marks
+
+pytestmark = pytest.mark.slow
+INCOMPLETE = "snapshots.backup.incomplete"
+
+
+class ScriptedCluster(BackedUpCluster, OperatedCluster):
+    """A cluster without random faults, which takes only the sets that its chains need."""
+
+    records_per_set, operator_pauses = (None,), (1e6,)
+
+    def __init__(self, loop, seed, shape):
+        super().__init__(loop, seed, shape)
+        self.interval_ms, self.is_store_faulty, self.is_flaky = 1_000, False, False
+        self.trim = TrimPolicy(mode=DurabilityMode.BALANCED, delay_ms=0)
+        self.bucket.on_change = lambda _key: None  # That check doesn't know generations.
+        self._numbers = count(1)
+
+    async def begin(self):
+        await self.start()
+        await self.eventually(self._has_chain)
+        await self.work_until_saved()
+
+    async def write(self, life=None):
+        await self.add(life or self.lives()[-1], next(self._numbers))
+
+    async def work_until_saved(self):
+        await self.write()
+        await asyncio.sleep(2)
+        await self.eventually(self.is_backed_up)
+
+    async def stop_cleanly(self, life):
+        await life.run_inside(self.backups[life].wait_saved(lambda: False))
+        await life.machine.end("stop")
+
+    def chain(self):
+        return self.restores.read()[0].document.log.chain
+
+    def backup_keys(self):
+        return {key for key in self.bucket.objects if key.startswith(("log/", "sets/"))}
+
+
+def play(body, seed=1, shape=THREE):
+    async def main(loop):
+        world = ScriptedCluster(loop, seed, shape)
+        with world.restores.watching():
+            try:
+                await body(world)
+            finally:
+                for life in world.lives():
+                    await life.machine.end("kill")
+        world.monitor.raise_violation()
+
+    run(seed, main)
+
+
+@pytest.mark.parametrize("seeds", batches(chosen(share=8), 2), ids=str)
+def test_every_restore_is_a_moment_of_the_cluster(seeds):
+    for seed in seeds:
+        with repeatable(seed):
+            run_seed(backup_setting_of(seed))
+
+
+@pytest.mark.long
+def test_marks_without_a_pause_are_noticed():
+    def only_report(self, request):
+        self._pause = marks._Pause(request.token, [], self._loop.time())
+        self._timer.start(marks.MARK_PAUSE_MS / 1000, self._resume)
+        return marks._applied_lsns([self._partitions[each] for each in request.partitions])
+
+    violation = pytest.RaisesExc(Violation, match="one-moment")
+    with (
+        patch.object(marks.Marks, "_mark", only_report),
+        pytest.RaisesGroup(violation, allow_unwrapped=True),
+    ):
+        for seed in range(40):
+            run_seed(backup_setting_of(seed))
+
+
+def test_idle_cluster_saves_nothing_even_while_it_stops(caplog):
+    async def body(world):
+        await world.begin()
+        await asyncio.sleep(5)
+        before = world.backup_keys()
+        for life in world.lives():
+            await asyncio.sleep(5)
+            await world.stop_cleanly(life)
+        assert world.backup_keys() == before
+
+    play(body)
+    assert INCOMPLETE not in caplog.text
+
+
+def test_stopping_node_has_its_calls_backed_up_at_once(caplog):
+    async def body(world):
+        world.interval_ms = 3_600_000
+        await world.start()
+        await world.eventually(world._has_chain)
+        await world.write()
+        await asyncio.sleep(2)
+        life = world.lives()[-1]
+        backup, lsn = world.backups[life], life.host.partitions[PARTITION].processor.next_lsn - 1
+        assert not backup.is_restorable(PARTITION, lsn), "an outbox must hold its rows"
+        await world.stop_cleanly(life)
+        assert backup.is_restorable(PARTITION, lsn)
+        assert world.restores.read()[1][-1].lsns[PARTITION] >= lsn
+
+    play(body)
+    assert INCOMPLETE not in caplog.text
+
+
+@pytest.mark.parametrize(("hangs", "seconds"), [(True, 5), (False, 0)])
+def test_outage_shows_on_every_node_and_barely_delays_a_stop(hangs, seconds, caplog):
+    async def body(world):
+        await world.begin()
+        writer, last = world.backups[world.lives()[0]], world.lives()[-1]
+        if hangs:
+            writer._thread.hang()
+        else:
+            writer._store.destination.faults = BucketFaults(lost_request=1)
+        for _ in range(5):
+            await world.write()
+            await asyncio.sleep(1)
+        assert len(writer._queue.closed) == 1, "the log is the buffer"
+        assert all(each.statistics().lag_ms >= 4_000 for each in world.backups.values())
+        began = world.loop.time()
+        await last.run_inside(world.backups[last].wait_saved(lambda: False))
+        assert world.loop.time() - began == pytest.approx(seconds, abs=0.2)
+
+    play(body)
+    assert INCOMPLETE in caplog.text
+
+
+def test_set_requested_from_another_node_continues_the_chain():
+    async def body(world):
+        await world.begin()
+        chain, life = world.chain(), world.lives()[-1]
+        await world.write()
+        document = await world.run_inside(life, world.snapshotters[life].create())
+        assert document.log.chain == chain
+        assert world.snapshotters[life].sets[0] == document
+        await world.work_until_saved()
+        assert world.restores.read()[0].document == document
+
+    play(body)
+
+
+def test_node_that_has_missed_the_upgrade_does_not_disconnect_the_chain():
+    async def body(world):
+        await world.begin()
+        life = world.lives()[-1]
+        coordinator = world.backups[life]._ports.coordinator
+        unaware = replace(coordinator._ports, is_upgraded=lambda: False)
+        with patch.object(coordinator, "_ports", unaware):
+            assert (await world.run_inside(life, world.snapshotters[life].create())).log is None
+        await world.work_until_saved()
+        assert world.restores.read()[0].document.log is not None
+
+    play(body)
+
+
+def test_frozen_controller_does_not_continue_its_chain():
+    async def body(world):
+        await world.begin()
+        first, frozen = world.chain(), world.lives()[0]
+        world.loop.stop_owner(frozen)
+        await asyncio.sleep(8)
+        await world.write()
+        await world.eventually(lambda: world.chain() != first)
+        second = world.chain()
+        world.loop.continue_owner(frozen)
+        await asyncio.sleep(5)
+        await world.work_until_saved()
+        await world.eventually(lambda: world.chain() != second)
+        await world.work_until_saved()
+        assert world.backups[world.lives()[1]].pending_positions() == []
+        assert first < second < world.chain()
+
+    play(body)
+
+
+def test_too_many_changes_end_the_chain_without_causing_continuous_sets():
+    async def body(world):
+        await world.begin()
+        scheduler = world.snapshotters[world.lives()[0]]
+        with patch.object(log_ranges, "INCREMENTS_WAITING_BYTES_MAX", 1):
+            for _ in range(30):
+                await world.write()
+                await asyncio.sleep(1)
+        assert 2 <= scheduler.statistics().sets_taken <= 5
+        await world.work_until_saved()
+
+    play(body)
+
+
+def test_backup_begins_once_the_last_node_is_upgraded():
+    async def body(world):
+        old = world.machines[-1]
+        old.apply_version = CLUSTER_BACKUP - 1
+        await world.start()
+        await asyncio.sleep(8)
+        life = world.lives()[0]
+        assert (await world.run_inside(life, world.snapshotters[life].create())).log is None
+        assert not any(each.is_active for each in world.backups.values())
+        await old.end("stop")
+        old.apply_version = CLUSTER_BACKUP
+        await old.start()
+        await world.eventually(world._has_chain)
+
+    play(body)
+
+
+def test_interval_of_never_turns_the_backup_off():
+    async def body(world):
+        world.interval_ms = None
+        await world.start()
+        await asyncio.sleep(8)
+        life = world.lives()[-1]
+        assert (await world.run_inside(life, world.snapshotters[life].create())).log is None
+        await world.write()
+        await asyncio.sleep(3)
+        assert not world.restores.increments
+        assert world.snapshotters[life].statistics().backup is None
+
+    play(body)
+
+
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=16)))
+def test_recovered_cluster_begins_a_chain_in_a_new_generation(seed):
+    async def body(world):
+        await world.begin()
+        await world.eventually(world.is_wide)
+        segment = world.meta().chain[-1]
+        others = [each.node for each in segment.nodeset if each.node != segment.writer.node]
+        lost = [segment.writer.node, world.luck.choice(others)]
+        world.hide(PARTITION, lost)
+        await world.write()
+        await asyncio.sleep(world.luck.uniform(0, 3))
+        for machine in [world.machine(node) for node in lost]:
+            await machine.end("power")
+        await world.recover_without(lost)
+        for _ in range(2):
+            await world.work_until_saved()
+        backup, increments = world.restores.read()
+        assert backup.generation.unsafe_closes and increments
+        old = [each for key, each in world.restores.increments.items() if key.startswith("log/")]
+        epochs = {r.epoch for each in old for r in each.records if r.partition == PARTITION}
+        assert max(epochs) <= segment.epoch, "the old generation has none of the new history"
+
+    with repeatable(seed):
+        play(body, seed, WIDE)
