@@ -617,7 +617,8 @@ class Startup:
             scheduler = stores.snapshots.scheduler
         if self._split is not None:
             self._supervisor.start("split", self._follow_split(stores.snapshots))
-        scrubber = Scrubber(runtime, scheduler, self._supervisor)
+        restored_lsns = stores.snapshots.restored_lsns if stores.snapshots is not None else ()
+        scrubber = Scrubber(runtime, scheduler, self._supervisor, restored_lsns)
         self._shutdown.add(StopStep.SCRUBBER, scrubber.aclose)
         # During a split, the scrubber would mistake the split's snapshot set for an abandoned one
         # and delete it.

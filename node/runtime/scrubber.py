@@ -6,7 +6,7 @@ other nodes. No task or timer runs unless a scrub is pending.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Literal, TypeVar
@@ -76,6 +76,7 @@ class Scrubber:
     """Removes erased data from this node's tables, log and snapshots as scrubs become due.
 
     Progress is saved in the data directory, so finished scrubs aren't repeated after a restart.
+    In a restored cluster, ``restored_lsns`` has the LSN that precedes each partition's log.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class Scrubber:
         runtime: Runtime,
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
+        restored_lsns: Sequence[int] = (),
     ) -> None:
         # Why scrubbing is stuck, for each target that isn't making progress.
         self.failing: dict[ScrubTarget, str] = {}
@@ -92,6 +94,7 @@ class Scrubber:
         self._cluster = as_cluster(runtime)
         self._snapshots = snapshots
         self._supervisor = supervisor
+        self._restored_lsns = dict(enumerate(restored_lsns))
         self._tasks: dict[ScrubTarget, asyncio.Task[None]] = {}
         self._timer = Timer()
         self._seen: dict[int, Scrub] = {}  # as of the last check
@@ -266,6 +269,8 @@ class Scrubber:
             await run_in_executor(self._ports.storage_thread, sync)
 
     async def _log(self, due: _Lsns) -> None:
+        if all(lsn <= self._restored_lsns.get(partition, 0) for partition, lsn in due.items()):
+            return  # This log never held the data, and trimming it early would cost the history.
         runtime, wal = self._runtime, self._runtime.writer.wal
         thread = self._ports.housekeeping_thread
         if self._discarded[0] != due:  # a new file for each retry would fill the disk

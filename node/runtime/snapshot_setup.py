@@ -276,6 +276,12 @@ class NodeSnapshots:
         key_id = destination.key_id if destination is not None else ""
         self._settings = BackupSettings(crc32(url.encode()), crc32(key_id.encode()))
 
+    @property
+    def restored_lsns(self) -> tuple[int, ...]:
+        """The LSNs that the cluster was restored to. Empty if unknown, or after a split."""
+        lsns = self.origin.lsns if self.origin is not None else ()
+        return lsns if len(lsns) == self._context.identity.partition_count else ()
+
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
         """Returns a copy of the cluster runtime's dependencies with snapshot support added.
 

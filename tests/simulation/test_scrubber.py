@@ -142,3 +142,22 @@ def test_acknowledged_invocations_survive_scrubs(
             node.run(lives=4)
             happened += node.happened
     assert happened["discarded"]
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_log_is_not_scrubbed_for_an_erasure_from_before_a_restore(is_inherited: bool) -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        await harness.open()
+        host = harness.life.host
+        await schedule_scrub(host.gateway, 0)
+        lsns = [each.processor.store.scrubs.get(scrubs.SCRUB_KEY).lsn for each in host.partitions]
+        lsns[0] -= not is_inherited
+        oldest = host.writer.wal.oldest_seq()
+        scrubber = Scrubber(host, None, Supervisor(), lsns)
+        scrubber.start()
+        await asyncio.sleep(20)
+        assert not scrubber.pending("log")
+        assert (host.writer.wal.oldest_seq() == oldest) is is_inherited
+        await scrubber.aclose()
+
+    play(body)
