@@ -170,7 +170,6 @@ def run_recipe(folder: Path) -> None:
     try:
         stack.clear()
         _follow_readme(recipe, checkout / recipe.folder)
-        _stop(stack)
     except BaseException:
         _keep_logs(stack, folder)
         raise
