@@ -144,7 +144,10 @@ async def _run_plainly(side, main):
         is_async = inspect.iscoroutinefunction(main)
         side.results[name] = await (main(name) if is_async else asyncio.to_thread(main, name))
 
-    await asyncio.gather(*map(call, CALLERS))
+    # Every call must end, because ADK can hang if `asyncio.run` cancels all its tasks at once.
+    for outcome in await asyncio.gather(*map(call, CALLERS), return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
 
 
 def _run_durably(side, main, engine):
