@@ -117,6 +117,8 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True):
     # False if the request never reached the SDK. Such failures are excluded from the retry count
     # that is sent to SDKs.
     is_reached: bool = True
+    # True if the service or its proxy has rejected the request, so that no handler ran.
+    is_refused: bool = False
     # True if the connection closed. The first few consecutive losses are retried immediately.
     is_connection_loss: bool = False
     # True if nothing new has failed: the attempt ended only because a step can't run yet.
@@ -393,7 +395,7 @@ class Attempt:
                 error = RateLimited(
                     f"the service is overloaded: HTTP status {_status_text(status)}"
                 )
-                return self._end_with(fail(error, retry_after_ms=retry_after_ms))
+                return self._end_with(fail(error, retry_after_ms=retry_after_ms, is_refused=True))
             case 415:
                 error = VersionRefused(
                     f"the SDK refused protocol version {self.version}, which it offered at "
@@ -412,7 +414,8 @@ class Attempt:
                 )
             case _:
                 return None
-        return self._end_with(fail(error))
+        # After any other server error, such as a gateway's timeout, the handler may have run.
+        return self._end_with(fail(error, is_refused=status < 500 or status == 502))
 
     def on_bytes(self, data: bytes, resolver: Resolver) -> Received:
         """Parses part of the response into effects.
@@ -643,6 +646,7 @@ def fail(
     *,
     retry_after_ms: int | None = None,
     is_reached: bool = True,
+    is_refused: bool = False,
     is_connection_loss: bool = False,
     behavior: Behavior = Behavior.RETRY,
     command_index: int | None = None,
@@ -658,6 +662,7 @@ def fail(
         behavior=behavior,
         retry_after_ms=retry_after_ms,
         is_reached=is_reached,
+        is_refused=is_refused,
         is_connection_loss=is_connection_loss,
     )
 

@@ -76,7 +76,6 @@ from perdure.node.invoker.retries import (
 )
 from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.invoker.route_choice import choose_former, choose_route
-from perdure.node.invoker.service_pauses import is_cancelled_unused
 from perdure.node.invoker.session_states import (
     AwaitingHost,
     AwaitingLeadership,
@@ -94,6 +93,7 @@ from perdure.node.invoker.session_states import (
 from perdure.node.invoker.session_statistics import SessionStatistics, statistics_of
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
+from perdure.node.invoker.unstarted import KnownStarts
 from perdure.node.invoker.wakeups import has_unseen_notification
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import AttemptReport, StepReport
@@ -120,6 +120,7 @@ class Scheduler(Protocol):
     """The part of the invoker that its sessions report to."""
 
     reservations: Reservations
+    known_starts: KnownStarts
 
     def on_attempt(self, attempt: AttemptStream) -> None: ...
 
@@ -205,8 +206,9 @@ class InvocationSession:
     def start(self, admission: Admission = Admission.NONE, row: Invocation | None = None) -> None:
         """Starts the next attempt as soon as leadership is confirmed and there is capacity.
 
-        The session may end instead, if the invocation is no longer running, has passed its deadline
-        or is due to be paused. Pass the invocation's ``row`` if it has just been read.
+        The session may end instead, if the invocation is no longer running, has passed its
+        deadline, was cancelled before it started, or is due to be paused. Pass the invocation's
+        ``row`` if it has just been read.
         """
         row = row or self.ports.store.invocations.get(self.id)
         if (
@@ -219,6 +221,8 @@ class InvocationSession:
         self.enter(Settling())
         self._is_winding_down = self._is_resumed = False
         if (row.spec.deadline_ms and self._stop_if_expired(row)) or self._pause_if_due(row):
+            return
+        if row.progress.cancellation is not None and self._end_if_unstarted():
             return
         if self.ports.store.ruleset.pauses and self._is_handler_paused():
             self._leave_until_resumed(row)
@@ -262,6 +266,23 @@ class InvocationSession:
             self._retry_in(_REJECTED_RETRY_MS)  # the cancel signal ends this wait
         return not has_fired
 
+    def _end_if_unstarted(self) -> bool:
+        """Ends a cancelled invocation that hasn't started. Returns True if no attempt may start.
+
+        A new leader first waits for the workers' claims, which may show that it has started.
+        """
+        row = self.ports.store.invocations.get(self.id)
+        if not isinstance(row, Invoked) or not self._is_cancelled_unstarted(row):
+            return False
+        if not self.placement.await_claims(row, self._end_wait):
+            self.enter(Settling())
+            self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
+        return True
+
+    def _is_cancelled_unstarted(self, row: Invoked) -> bool:
+        is_unstarted = self._scheduler.known_starts.is_cancelled_unstarted(self.id, row)
+        return is_unstarted and self.placement.find_steps() is None
+
     def _pause_if_due(self, row: Invoked) -> bool:
         """Pauses the invocation if a pause is due, and returns True in that case.
 
@@ -284,9 +305,7 @@ class InvocationSession:
     def _leave_until_resumed(self, row: Invoked) -> None:
         """Ends the session because its handler is paused, after recording what must outlast it."""
         store = self.ports.store
-        if is_cancelled_unused(store, self.id, row):
-            self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
-        elif (report := self.placement.report_unrecorded_steps(row)) is not None:
+        if (report := self.placement.report_unrecorded_steps(row)) is not None:
             self.record_and_retry(report)
         elif holds_slots(store, self.id, row):
             self.record_and_retry(LeavePools())
@@ -333,8 +352,7 @@ class InvocationSession:
     ) -> None:
         """Makes the session wait until a suitable worker connects.
 
-        A cancelled invocation ends instead of waiting in two cases: after a journal mismatch, or if
-        the invocation hasn't started and ``missing_host`` is set.
+        After a journal mismatch, a cancelled invocation ends instead of waiting.
 
         Args:
             row: The invocation's row.
@@ -345,9 +363,6 @@ class InvocationSession:
         store = self.ports.store
         if self.incompatible and failed and has_pending_cancel(store, self.id, row.progress):
             self._record_end(AttemptEnd.FAILED, end_cancelled(store, self.id, failed.failure), None)
-            return
-        if missing_host and is_cancelled_unused(store, self.id, row):
-            self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
             return
         entry = enqueue(self._end_wait)
         self.enter(AwaitingHost(entry, missing_host) if missing_host else AwaitingWorker(entry))
@@ -540,6 +555,8 @@ class InvocationSession:
                 self._reopen_request()
             return
         is_cancel = cancelled_at(self.ports.store, self.id) == journal_length - 1
+        if is_cancel and isinstance(self.state, Wait | Queued) and self._end_if_unstarted():
+            return
         if isinstance(self.state, AwaitingSlot):
             if is_cancel or self.placement.has_missed_entries(journal_length):
                 self._wait_until(0.0)
@@ -581,6 +598,7 @@ class InvocationSession:
         """
         self._close_attempt(AttemptEnd.ABORTED)
         if self.state.attempt is not None:
+            self._scheduler.known_starts.add(self.id)
             self.placement.on_attempt_lost()
             self.state.attempt.abort()
         self._retry_when_settled(retry_ms)
@@ -600,6 +618,8 @@ class InvocationSession:
                 end = End(output.content_type or "", output.sets_content_type_if_empty)
                 self._record_end(AttemptEnd.COMPLETED, [*effects, *history, *attempts, end], None)
             case Suspended():
+                if not attempt.protocol.has_commands:  # If its wait is over, nothing is recorded.
+                    self._scheduler.known_starts.add(self.id)
                 suspend = Suspend(terminal.awaiting, max(attempt.delivered, terminal.delivered))
                 self._record_end(AttemptEnd.SUSPENDED, [*effects, suspend], None)
             case Recalled():
@@ -609,6 +629,8 @@ class InvocationSession:
                 self._record_end(AttemptEnd.SUSPENDED, effects, 0.0)
 
     def _on_failed(self, failed: Failed, effects: list[Effect]) -> None:
+        if failed.is_reached and not failed.is_refused:
+            self._scheduler.known_starts.add(self.id)
         self.placement.on_failed(failed)
         facts = gather_facts(self, failed, effects)
         decision = decide(facts, self.ports.entropy)
@@ -722,13 +744,15 @@ class InvocationSession:
     def _may_have_missed_cancel(self) -> bool:
         """Returns whether the last attempt may have failed without seeing a cancellation.
 
-        Only step failures count. The next attempt should then start immediately to deliver the
-        cancellation. The step won't be retried too early, because perdure's SDK enforces the retry
-        delay itself.
+        The retry delay is then skipped, in two cases. An invocation that hasn't started simply
+        ends. A failed step won't be retried too early, because perdure's SDK enforces its delay.
         """
         attempt, failed, store = self.state.attempt, self.last_failure, self.ports.store
-        if attempt is None or failed is None or not failed.failure.command_name:
+        if attempt is None or failed is None:
             return False
+        if not failed.failure.command_name:
+            row = store.invocations.get(self.id)
+            return isinstance(row, Invoked) and self._is_cancelled_unstarted(row)
         if not attempt.protocol.capabilities.retry_times:
             return False
         signal_index = cancelled_at(store, self.id)

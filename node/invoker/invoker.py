@@ -19,6 +19,7 @@ from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX, STEPS_END_MS
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Yield
+from perdure.engine.invocations.host_queues import holds_slots
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
 from perdure.engine.tables.invoked_index import queue_name, split_queue
@@ -33,8 +34,8 @@ from perdure.node.invoker.fair_queue import FairQueue, SlotPool
 from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
+from perdure.node.invoker.queue_scan import QueueScan
 from perdure.node.invoker.retries import RetryState
-from perdure.node.invoker.service_pauses import PausedQueueScan, needs_session
 from perdure.node.invoker.session_states import Queued, Running
 from perdure.node.invoker.session_statistics import (
     is_backing_off,
@@ -49,6 +50,7 @@ from perdure.node.invoker.session_statistics import (
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
+from perdure.node.invoker.unstarted import KnownStarts
 from perdure.node.invoker.waits import Waits, read_waits
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
@@ -116,7 +118,7 @@ class Invoker:
         self._backlog = Backlog(ports.store, self._session_slots.held_by)
         self._missing = MissingHosts(ports.store.invoked, self._reopen)
         self._rules = ports.store.ruleset
-        self._paused_scan = PausedQueueScan(ports.store, self._sessions, self._visit_paused)
+        self._paused_scan = QueueScan(ports.store, self._sessions, self._visit)
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
         self._passed_over: set[str] = set()  # backlogs that a retry has just overtaken
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
@@ -133,6 +135,7 @@ class Invoker:
         self._enqueued = 0
         self._took_over_at_ms = self._takeover_lsn = self._leader_seen_at_ms = 0
         self.reservations = Reservations()
+        self.known_starts = KnownStarts(ports.store)
         self.delayed_failures = DelayedFailures(ports.store)
 
     def take_over(self, leader_seen_at_ms: int = 0) -> int:
@@ -179,7 +182,9 @@ class Invoker:
         row = self._ports.store.invocations.get(invocation)
         queue = row.spec.target.handler_name() if row is not None else ""
         if self._rules.pauses and self._is_paused(queue):
-            self._visit_paused(invocation)
+            self._visit(invocation)
+            return
+        if isinstance(row, Invoked) and row.progress.cancellation and self._visit(invocation):
             return
         if isinstance(row, Invoked) and row.progress.host:
             queue = self._backlog.queue_of(invocation, row)
@@ -203,7 +208,7 @@ class Invoker:
         queue, session = self._backlog.queue_of(invocation, row), self._sessions.get(invocation)
         if session is None:
             if self._is_paused(queue):
-                self._visit_paused(invocation)
+                self._visit(invocation)
             elif queue not in self._missing.closed:
                 self._backlog.put(queue, row.session, invocation)
                 self._start_soon()
@@ -352,8 +357,8 @@ class Invoker:
         session = self._sessions.get(invocation)
         if session is not None:
             session.journal_grew(journal_length)
-        elif self._rules.pauses:
-            self._visit_paused(invocation)
+        else:
+            self._visit(invocation)
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
         """Tells an invocation's session that ``pool`` has permitted a step to retry.
@@ -594,18 +599,24 @@ class Invoker:
         )
         self._paused_scan.start(filter(self._is_paused, queues))
 
-    def _visit_paused(self, invocation: InvocationId) -> bool:
-        """Starts a session if a paused handler's invocation needs one. Returns True if it did."""
+    def _visit(self, invocation: InvocationId) -> bool:
+        """Starts a session for a queued invocation that has something to record without an attempt.
+
+        Returns True if it did.
+        """
         if self._is_held or self._is_stopped or invocation in self._sessions:
             return False
         store = self._ports.store
         row = store.invocations.get(invocation)
-        if not isinstance(row, Invoked) or not needs_session(store, invocation, row):
+        if not isinstance(row, Invoked):
             return False
         queue = self._backlog.queue_of(invocation, row)
-        if is_paused := self._is_paused(queue):
+        needs_session = self.known_starts.is_cancelled_unstarted(invocation, row) or (
+            self._is_paused(queue) and (row.is_pausing or holds_slots(store, invocation, row))
+        )
+        if needs_session:
             self._run(queue, invocation, row.session, row)
-        return is_paused
+        return needs_session
 
     def _reopen(self, queue: str) -> None:
         self._backlog.reopen(queue)

@@ -8,6 +8,7 @@ The first matching rule applies:
 4. Any other attempt gets a worker with a free slot.
 """
 
+from collections.abc import Callable
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING
@@ -110,6 +111,10 @@ class Placement:
         attempt is waiting, has been opened on a particular worker, or has failed.
         """
         return True
+
+    def await_claims(self, row: Invoked, resume: Callable[[], None]) -> bool:
+        """Waits and returns True if a worker may yet claim steps from an earlier leader's term."""
+        return False
 
     def choose_worker(self, plan: AttemptPlan, limiter: ConcurrencyLimiter) -> bool:
         """Adds a worker with a free slot to ``plan``, or queues the attempt and returns False."""
@@ -215,6 +220,11 @@ class WorkerPlacement(Placement):
         if is_sticky or self._deaths is not None or owners.is_involved(self._session.id, row):
             return self._apply_rules(plan)
         return True
+
+    def await_claims(self, row: Invoked, resume: Callable[[], None]) -> bool:
+        if (entry := self._owners.await_claims(row, resume)) is not None:
+            self._session.enter(AwaitingSteps(entry))
+        return entry is not None
 
     def choose_worker(self, plan: AttemptPlan, limiter: ConcurrencyLimiter) -> bool:
         slots = plan.slots = self._owners.workers.slots_of(plan.route.deployment_id)

@@ -139,6 +139,12 @@ class StepOwners:
             return _enqueue(self._awaiting_claims, start)
         return None
 
+    def await_claims(self, row: Invoked, resume: Callable[[], None]) -> QueuedStart | None:
+        """Queues ``resume`` if workers have yet to report an inherited invocation's steps."""
+        if self._awaiting_claims is None or row.session > self._takeover_lsn:
+            return None
+        return _enqueue(self._awaiting_claims, resume)
+
     def begin_attempt(self, invocation: InvocationId, row: Invoked) -> RunningSteps | None:
         """Returns the running steps that the next attempt inherits, or None if there are none.
 

@@ -13,7 +13,9 @@ from tests.simulation.harness.product.scenario import (
     Manage,
     Rerun,
     Scenario,
+    Sleep,
     Start,
+    Store,
     Story,
     Timeout,
     Work,
@@ -101,3 +103,22 @@ def test_program_does_not_await_an_answer_to_a_question_that_timed_out() -> None
     slow_to_stop = Timeout(3, (Work(2, 8, stop_seconds=4),))
     ledger = play(Story(Call(1, body=(Timeout(5, (slow_to_stop, Ask(3))),)), (Start(),)))
     assert ledger.find(Kind.RETURNED) and not ledger.find(Kind.ASKED)
+
+
+_BUSY = Story(Call(1, body=(Work(2, 8),)), (Start(),))
+_RESTART = (Deploy(keeps_version=True, after=1),)  # leaves no worker until the step has finished
+
+
+def test_call_that_is_cancelled_while_it_waits_for_a_worker_does_nothing() -> None:
+    body = Store(4), Call(5), Call(6, is_awaited=True)
+    story = Story(Call(3, "object", body), (Start(after=2), Manage("cancel", 3, after=1)))
+    ledger = play(_BUSY, story, deploys=_RESTART)
+    assert not ledger.find(Kind.ENTERED, token=3)
+
+
+def test_started_handler_still_acts_on_a_result_that_preceded_its_cancellation() -> None:
+    body = Sleep(3), Call(4), Work(5)
+    story = Story(Call(3, body=body), (Start(), Manage("cancel", 3, after=5)))
+    ledger = play(_BUSY, story, deploys=_RESTART)
+    assert [(each.detail, each.at > 5) for each in ledger.find(Kind.ACTED)] == [("send", True)]
+    assert [step.token for step in ledger.executions] == [2]

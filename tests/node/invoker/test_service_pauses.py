@@ -106,7 +106,7 @@ def test_cleanup_waits_for_the_resume(book: Playbook) -> None:
 def test_new_leader_finds_a_cancelled_call_deep_in_the_backlog(
     book: Playbook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.node.invoker.service_pauses._PAGE_COUNT", 2)
+    monkeypatch.setattr("perdure.node.invoker.queue_scan._PAGE_COUNT", 2)
     harness = book.harness
     set_pauses(book, "S")
     for name in "abcde":

@@ -291,8 +291,16 @@ class _Generator:
             tell((*stores, child("workflow"), s.Gate(token())), target="workflow"),
             tell((s.Race(token(), self._dice.choice(get_args(s.Rival)), awaits_retry=True),)),
             tell((work(), work(), work()), cancel),
+            self._cancel_waiting_rerun(root),
         )
         return self._dice.choice(stories)
+
+    def _cancel_waiting_rerun(self, root: int) -> s.Story:
+        """Returns a story whose rerun is cancelled while it waits for a missing host."""
+        body = s.Call(self._token()), s.Call(self._token(), is_awaited=True)
+        cancel = s.Manage("cancel", root, after=1)
+        actions = s.Start(), cancel, s.Rerun(root, after=1), cancel
+        return s.Story(s.Call(root, body=body, host="late"), actions)
 
     def _vary(self, story: s.Story) -> s.Story:
         """Sometimes replaces a story with one whose events need a particular order."""

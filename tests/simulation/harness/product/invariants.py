@@ -527,22 +527,49 @@ def compensations_finish(history: History) -> Verdicts:
 
 
 @invariant(
-    "Once it is cancelled, an invocation starts no more work, unless it catches the error.",
+    "An invocation that is cancelled before it starts never runs. Otherwise it starts no more "
+    "work, unless it catches the error, apart from the calls, sends and writes that follow an "
+    "earlier result.",
     _without_faults,
 )
 def cancellations_stop_work(history: History) -> Verdicts:
+    for site in history.tree.sites:
+        # With a key, a later call can have the same id.
+        is_excused = history.is_deleted(site) or _may_reuse_id(history, site)
+        for cancel in [] if is_excused else history.single(site, "cancel"):
+            entries = [
+                event.at
+                for event in history.find(Kind.ENTERED)
+                if event.invocation == cancel.invocation
+            ]
+            has_started = bool(entries) and entries[0] <= cancel.at + _SLACK_S
+            if not (has_started or _keeps_steps(history, cancel.invocation)):
+                yield not entries, (cancel, "it started after it was cancelled", entries)
+            elif not (_catches_cancellation(site) or history.is_rerun(site)):
+                yield from _work_after(history, cancel, entries)
+
+
+def _work_after(history: History, cancel: Event, entries: list[float]) -> Verdicts:
     for step in history.steps:
-        site = history.site_of(step.token)
         is_work = isinstance(history.tree.operations[step.token], s.Work)
-        is_excused = (
-            _catches_cancellation(site) or history.is_rerun(site) or history.is_deleted(site)
-        )
-        if not is_work or is_excused or step.began >= history.retried_at:
-            continue
-        started = {event.invocation: event.at for event in _first_entries(history, site)}
-        for cancel in history.single(site, "cancel"):
-            if cancel.invocation == step.invocation and started[step.invocation] < cancel.at:
-                yield step.began <= cancel.at + _SLACK_S, step
+        if is_work and step.invocation == cancel.invocation and step.began < history.retried_at:
+            yield step.began <= cancel.at + _SLACK_S, step
+    resumed_at = min((at for at in entries if at >= cancel.at), default=cancel.at)
+    for action in history.find(Kind.ACTED):
+        if action.invocation == cancel.invocation and action.at < history.retried_at:
+            yield action.at <= resumed_at + _SLACK_S, action
+
+
+def _may_reuse_id(history: History, site: Site) -> bool:
+    has_derived_id = site.call.is_idempotent or site.call.target == "workflow"
+    is_repeated = site.parent is not None or len(history.find(Kind.SENDING, token=site.token)) > 1
+    is_rerun = history.is_rerun(site) or history.retried_at < inf
+    return bool(history.single(site, "interrupt")) or (has_derived_id and (is_repeated or is_rerun))
+
+
+def _keeps_steps(history: History, invocation: str) -> bool:
+    """Returns whether this is a rerun that has inherited work, which it may have to clean up."""
+    return any(event.invocation == invocation for event in history.find(Kind.RERUN_FROM))
 
 
 @invariant(
@@ -576,7 +603,7 @@ def deadlines_are_not_early(history: History) -> Verdicts:
 
 
 @invariant(
-    "After its deadline, an invocation starts no more work, unless it catches the error.",
+    "After its deadline, an invocation starts no more steps, unless it catches the error.",
     _without_faults,
 )
 def deadlines_stop_work(history: History) -> Verdicts:

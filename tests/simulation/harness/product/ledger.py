@@ -20,6 +20,7 @@ class Kind(StrEnum):
     PLACED = auto()  # the host that the handler runs on
     RETURNED = auto()  # the stream messages that the invocation has published
     RAISED = auto()  # the message of the terminal error
+    ACTED = auto()  # "call", "send" or "write", unless the journal already has it
     SENT = auto()  # (the invocation is the one that was started)
     EXHAUSTED = auto()  # (all steps of the operation have run out of attempts)
     LOOPED = auto()  # the items of a loop, and the results that the handler received for them

@@ -43,6 +43,7 @@ from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.placement import WorkerPlacement
 from perdure.node.invoker.retry_permits import RetryPermits
+from perdure.node.invoker.unstarted import KnownStarts
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
@@ -405,6 +406,12 @@ _CANCELLATION = [
         "the handler is told that it was cancelled",
         patch.object(cancellation, "_deliver", _nothing),
         _scenario(_handler(s.Work(2), s.Sleep(4), s.Work(3)), s.Manage("cancel", 1, after=1)),
+    ),
+    Mutation(
+        "cancellations-stop-work",
+        "an invocation that hasn't started ends without an attempt",
+        patch.object(KnownStarts, "is_cancelled_unstarted", _returning(False)),
+        _scenario(s.Call(1, body=(s.Call(2),), host="late"), s.Manage("cancel", 1, after=1)),
     ),
     Mutation(
         "deadlines-are-not-early",

@@ -91,6 +91,11 @@ def _record(kind: Kind, token: int, detail: Any = None) -> None:
     _worlds[-1].ledger.record(kind, token, perdure.invocation().id, detail)
 
 
+def _record_action(token: int, action: str) -> None:
+    if not running_handler_attempt().journal.commands_to_replay:
+        _record(Kind.ACTED, token, action)
+
+
 # --- Steps ----------------------------------------------------------------------------------------
 
 
@@ -403,6 +408,7 @@ class _Interpreter:
         # object's state isn't checked, because other invocations assign it too.
         if isinstance(self._instance, perdure.Workflow) and await is_fixed(self._job.tenant):
             _record(Kind.READ, token, (self._job.stored, self._instance.value))
+        _record_action(token, "write")
         self._instance.value = value = f"{token} {self._job.secret}"
         self._remember(stored=value)
 
@@ -420,6 +426,7 @@ class _Interpreter:
 
     async def _call(self, call: s.Call) -> None:
         target, options, argument = self._program.prepare(call, self._job.tenant)
+        _record_action(self._job.token, "call" if call.is_awaited else "send")
         if call.is_awaited:
             await target.using(**options)(argument)
         else:

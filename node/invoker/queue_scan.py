@@ -1,15 +1,14 @@
-"""Finds the invocations of paused handlers that can't simply wait in the tables.
+"""Finds the invocations that can't simply wait in a queue that the invoker is ignoring.
 
-The invoker ignores a paused handler's queues. A few invocations need a record nevertheless, for
-example to leave their pools. Each gets a brief session, which ends without an attempt.
+The invoker ignores the queues of paused handlers and missing hosts. A few invocations need a record
+nevertheless, for example to leave their pools. Each gets a brief session, which ends without an
+attempt.
 """
 
 from collections.abc import Callable, Container, Iterable
 
 from perdure.core.ids import InvocationId
 from perdure.core.timer import Timer
-from perdure.engine.invocations.host_queues import has_begun, holds_slots
-from perdure.engine.tables.invocations import Invoked
 from perdure.engine.tables.invoked_index import Position
 from perdure.engine.tables.partition_store import PartitionStore
 
@@ -19,8 +18,8 @@ _PAGE_INTERVAL_SECONDS = 0.01
 _FRONT: Position = (0, InvocationId(b""))
 
 
-class PausedQueueScan:
-    """Visits each invocation in the paused queues once, in the background.
+class QueueScan:
+    """Visits each invocation in some queues once, in the background.
 
     ``visit`` returns True if it has started a session. The next page is read once those have left
     ``sessions``, so the scan can't outrun the log.
@@ -60,13 +59,3 @@ class PausedQueueScan:
                 self._cursors[queue] = positions.pop()
             self._started = [id for _, id in positions if self._visit(id)]
         self._continue_later()
-
-
-def needs_session(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
-    """Returns whether an invocation has something to record while its handler is paused."""
-    return row.is_pausing or holds_slots(store, id, row) or is_cancelled_unused(store, id, row)
-
-
-def is_cancelled_unused(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
-    """Returns whether an invocation was cancelled before it began, and so needs no cleanup."""
-    return row.progress.cancellation is not None and not has_begun(store, id, row)
