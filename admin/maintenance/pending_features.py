@@ -48,7 +48,10 @@ FEATURES = {
         "service pauses",
         "subscriptions to a whole outbox table",
     ),
-    10: ("continuous backup of clusters",),
+    10: (
+        "continuous backup of clusters",
+        "rate limits for resumed invocations",
+    ),
 }
 """The user-facing names of the features that each apply version introduced."""
 

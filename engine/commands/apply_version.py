@@ -195,6 +195,10 @@ RECORDED_WAITS = 9
 
 CLUSTER_BACKUP = 10
 """All nodes take part in a cluster's continuous backup. Records are applied as before."""
+RATE_LIMITED_RESUMES = 10
+"""Resuming a paused invocation, or rerunning an unfinished one, counts towards rate limits."""
+EXPLAINED_MISSING_RESULTS = 10
+"""A handler that asks for an unknown invocation's result is told that it may have expired."""
 
 
 def version_of_release(release: str) -> int:

@@ -17,7 +17,7 @@ from perdure.engine.invocations.journal_writer import (
     start_session,
     update_indexes,
 )
-from perdure.engine.invocations.pools import leave_queue, retry_now
+from perdure.engine.invocations.pools import is_resume_counted, leave_queue, retry_now
 from perdure.engine.tables.invocations import (
     STATUS_OF,
     Completed,
@@ -87,7 +87,8 @@ def resume(
 ) -> OperatorResult:
     """Resumes an invocation at an operator's request.
 
-    Also skips any retry delays and cancels a pause that hasn't taken effect yet.
+    Also skips any retry delays and cancels a pause that hasn't taken effect yet. Rate limits still
+    apply.
 
     ``pin`` moves the invocation to another deployment. It applies only to a paused or suspended
     invocation that is already pinned. For ``accepts_arguments``, see ``Resume``.
@@ -107,7 +108,8 @@ def resume(
                 journal.set_pin(pin, is_requested=True)
                 progress = journal.progress()
             running = Invoked(row.spec, progress, context.lsn)
-            start_session(context, target, running, STATUS_OF[type(row)])
+            needs_start = isinstance(row, Paused) and is_resume_counted(context.store, row.spec)
+            start_session(context, target, running, STATUS_OF[type(row)], needs_start=needs_start)
             return OperatorResult.DONE
         case Invoked():
             if row.is_pausing:
@@ -116,6 +118,9 @@ def resume(
             context.actions.append(StartAttempt(target, row.session))
             return OperatorResult.DONE
         case Queued():
+            # Without its delay, a step no longer asks for a permit, so the start counts instead.
+            if is_resume_counted(context.store, row.spec):
+                row = msgspec.structs.replace(row, needs_start=True)
             retry_now(context, target, row)
             return OperatorResult.DONE
 

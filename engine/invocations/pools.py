@@ -12,7 +12,11 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import CheckBackOff, ScanPools
-from perdure.engine.commands.apply_version import FAIR_RETRIES, RATE_LIMITED_RETRIES
+from perdure.engine.commands.apply_version import (
+    FAIR_RETRIES,
+    RATE_LIMITED_RESUMES,
+    RATE_LIMITED_RETRIES,
+)
 from perdure.engine.commands.effects import BackOff, RejoinPools
 from perdure.engine.commands.pool_commands import RefreshPools
 from perdure.engine.invocations.admission import run_first_session, start
@@ -111,6 +115,17 @@ def retry_now(context: ApplyContext, target: InvocationId, row: Queued) -> None:
     if row.retry_at_ms:
         _delete_timer(context, target, row)
         _join_queue(context, target, row)
+
+
+def is_resume_counted(store: PartitionStore, spec: Spec) -> bool:
+    """Returns whether an invocation that an operator continues must wait for a rate limit.
+
+    Such an invocation usually retries a step, and operators resume many at a time. Without a rate
+    limit, it doesn't queue like a new call, because it would wait for the whole backlog.
+    """
+    if spec.flow is None or store.apply_version < RATE_LIMITED_RESUMES:
+        return False
+    return is_rate_limited(store.ruleset, spec.flow)
 
 
 def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -> None:

@@ -15,6 +15,7 @@ from perdure.engine.invocations.admission import first_progress, start_or_queue
 from perdure.engine.invocations.journal_writer import run_session, start_session, update_indexes
 from perdure.engine.invocations.kept_entries import wait_again, write_journal
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.invocations.pools import is_resume_counted
 from perdure.engine.invocations.run_identity import run_of
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
 from perdure.engine.tables.invocations import (
@@ -81,7 +82,9 @@ def begin_run(handover: ContinueHandover | RerunHandover) -> None:
         )
     else:  # Like a paused invocation, the run holds its lock but no slots.
         update_indexes(context.store, target, row.spec, STATUS_OF[type(row)], Status.PAUSED)
-        start_session(context, target, Invoked(spec, progress, context.lsn), Status.PAUSED)
+        running = Invoked(spec, progress, context.lsn)
+        needs_start = is_resume_counted(context.store, spec)
+        start_session(context, target, running, Status.PAUSED, needs_start=needs_start)
 
 
 def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
