@@ -97,7 +97,7 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     # Included for observers, because the invocation's row may already have been deleted.
     spec: Spec | None = None
     outcome: InvocationOutcome = InvocationOutcome.SUCCEEDED
-    # True if the invocation has failed, and no handler is waiting for its result.
+    # True if the invocation has failed or missed its deadline, and no handler awaits its result.
     is_unheard_failure: bool = False
 
     def __eq__(self, other: object) -> bool:

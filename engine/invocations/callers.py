@@ -50,9 +50,8 @@ def send_result(end: Termination) -> None:
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, end.id, spec, result, end.outcome)
     outcome = end.outcome if context.store.apply_version >= LIFECYCLE else 0
-    is_unheard = end.outcome is InvocationOutcome.FAILED and not has_waiting_handler(
-        context.store, end.id, spec, end.progress
-    )
+    has_failed = end.outcome is InvocationOutcome.FAILED or result is DEADLINE_EXCEEDED
+    is_unheard = has_failed and not has_waiting_handler(context.store, end.id, spec, end.progress)
     if spec.sink is not None:
         context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
     if end.progress.has_attachers:

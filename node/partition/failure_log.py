@@ -1,11 +1,11 @@
-"""Logs failed invocations that have no waiting caller, and would otherwise go unnoticed."""
+"""Logs the failures and missed deadlines that would go unnoticed, because no caller is waiting."""
 
 from collections import Counter
 
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
-from perdure.engine.tables.invocations import Failure
+from perdure.engine.tables.invocations import Failure, InvocationOutcome
 
 log = logger("partition")
 
@@ -18,18 +18,27 @@ _MESSAGE_CHARACTERS = 500
 class FailureLog:
     """Logs each handler's first failures in a minute, and then the number of remaining ones.
 
-    All of a node's leaders share one instance.
+    Missed deadlines have their own events and limit, because they count as cancellations. All of a
+    node's leaders share one instance.
     """
 
     def __init__(self) -> None:
-        self._counts = Counter[str]()
+        self._failures = Counter[str]()
+        self._missed_deadlines = Counter[str]()
         self._timer = Timer()
 
-    def add(self, id: InvocationId, handler: str, failure: Failure) -> None:
+    def add(
+        self, id: InvocationId, handler: str, failure: Failure, outcome: InvocationOutcome
+    ) -> None:
+        """Reports an invocation that has failed, or was cancelled at its deadline."""
         if not self._timer.is_pending:
             self._timer.start(WINDOW_SECONDS, self.flush)
-        self._counts[handler] += 1
-        if self._counts[handler] <= LINES_PER_HANDLER_MAX:
+        has_failed = outcome is InvocationOutcome.FAILED
+        counts = self._failures if has_failed else self._missed_deadlines
+        counts[handler] += 1
+        if counts[handler] > LINES_PER_HANDLER_MAX:
+            return
+        if has_failed:
             log.warning(
                 "invocation.failed",
                 id=format_invocation_id(id),
@@ -37,11 +46,17 @@ class FailureLog:
                 code=failure.code,
                 reason=failure.message[:_MESSAGE_CHARACTERS],
             )
+        else:
+            log.warning("invocation.deadline.missed", id=format_invocation_id(id), handler=handler)
 
     def flush(self) -> None:
-        """Reports the failures that weren't logged, and resets the limits."""
+        """Reports how many invocations weren't logged, and resets the limits."""
         self._timer.cancel()
-        for handler, count in self._counts.items():
+        for handler, count in self._failures.items():
             if (omitted := count - LINES_PER_HANDLER_MAX) > 0:
                 log.warning("invocation.failures.omitted", handler=handler, count=omitted)
-        self._counts.clear()
+        for handler, count in self._missed_deadlines.items():
+            if (omitted := count - LINES_PER_HANDLER_MAX) > 0:
+                log.warning("invocation.deadlines.omitted", handler=handler, count=omitted)
+        self._failures.clear()
+        self._missed_deadlines.clear()

@@ -471,7 +471,7 @@ class Leader:
             self.tracer.invocation_ended(id, spec, self._processor.store, result, ended.outcome)
         is_unheard = ended.is_unheard_failure and id not in self.waiters
         if is_unheard and self.failure_log and spec and isinstance(result, Failure):
-            self.failure_log.add(id, spec.target.handler_name(), result)
+            self.failure_log.add(id, spec.target.handler_name(), result, ended.outcome)
         for waiter in tuple(self.waiters.pop(id, {}).values()):
             waiter(result)
         self._undecided.end(id, result)
