@@ -5,7 +5,7 @@ This module also defines the standard failures that callers receive.
 
 from typing import Literal
 
-from perdure.core.ids import InvocationId
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.invocations import (
@@ -45,6 +45,16 @@ OUTCOME_NAMES: dict[InvocationOutcome, OutcomeName] = {
 
 # Handlers and SDKs use both spellings.
 _CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
+
+
+def missing_result(invocation: InvocationId) -> Failure:
+    """Returns the failure for a caller that asks for the result of an unknown invocation.
+
+    An expired invocation leaves no trace, so it can't be told from one that never existed. The
+    message is stored in journals, and starts with the words that Restate's server uses.
+    """
+    id = format_invocation_id(invocation)
+    return Failure(404, f"not found: there is no invocation {id}, or its result has expired")
 
 
 def outcome_of(row: Completed, result: Result | None) -> InvocationOutcome:

@@ -5,7 +5,7 @@ from typing import TypeGuard
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import EARLY_SIGNALS
+from perdure.engine.commands.apply_version import EARLY_SIGNALS, EXPLAINED_MISSING_RESULTS
 from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal, SignalOnce
 from perdure.engine.invocations import awakeables, idempotent_signals, notifications, rerun_cleanup
 from perdure.engine.invocations.accept import start_scheduled
@@ -19,6 +19,7 @@ from perdure.engine.invocations.journal_writer import deliver_notification
 from perdure.engine.invocations.key_claims import on_call_timer
 from perdure.engine.invocations.pools import end_retry_delay, wake_rate_limited
 from perdure.engine.invocations.workflow_uses import resolve_key
+from perdure.engine.outcomes import missing_result
 from perdure.engine.pools.ticket_renewal import continue_renewal
 from perdure.engine.schedules import end_run
 from perdure.engine.sources import end_sample
@@ -39,7 +40,7 @@ from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.proto.frames import MessageType
 
-NOT_FOUND = Failure(404, "not found")
+_NOT_FOUND = Failure(404, "not found")
 
 
 def complete(context: ApplyContext, command: Complete) -> None:
@@ -132,16 +133,16 @@ def attach(context: ApplyContext, command: Attach) -> None:
     """Sends an invocation's result to a caller, either immediately or once the invocation ends.
 
     If there is no result yet and ``command.wait`` is false, an empty completion is sent instead.
-    If the invocation is unknown, the caller receives ``NOT_FOUND``.
+    If the invocation is unknown, the caller receives a failure with code 404.
     """
     row = context.store.invocations.get(command.id)
     sink = command.sink
     match row:
         case None:
-            message = encode_completion(sink, NOT_FOUND)
+            message = encode_completion(sink, _not_found(context, command.id))
         case Completed():
             result = context.store.results.get(command.id)
-            message = encode_completion(sink, result if result is not None else NOT_FOUND)
+            message = encode_completion(sink, result or _not_found(context, command.id))
         case _ if sink.type == SinkType.CLEANUP:
             if is_cancelling(context.store, command.id):
                 add_attacher(context, command.id, row, sink)
@@ -161,7 +162,8 @@ def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
     """Like ``attach``, but looks up the invocation by its workflow key."""
     target = resolve_key(context.store, command.key_id)
     if target is None:
-        context.send(command.sink.caller, encode_completion(command.sink, NOT_FOUND))
+        failure = _not_found(context, command.key_id)
+        context.send(command.sink.caller, encode_completion(command.sink, failure))
     else:
         attach(context, Attach(target, command.sink, command.wait))
 
@@ -234,3 +236,8 @@ def _notify(
         deliver_notification(context, target, row, entry, key)
     elif context.store.apply_version >= EARLY_SIGNALS:
         add_early_notification(context, target, row, entry, key)
+
+
+def _not_found(context: ApplyContext, target: InvocationId) -> Failure:
+    is_explained = context.store.apply_version >= EXPLAINED_MISSING_RESULTS
+    return missing_result(target) if is_explained else _NOT_FOUND

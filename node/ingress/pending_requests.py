@@ -12,9 +12,8 @@ from perdure.core.errors import NotFound, PerdureError, QueueFull
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
 from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
-from perdure.engine.invocations.completions import NOT_FOUND
 from perdure.engine.invocations.workflow_uses import NOT_RUNNING
-from perdure.engine.outcomes import ALREADY_INVOKED
+from perdure.engine.outcomes import ALREADY_INVOKED, missing_result
 from perdure.engine.tables.invocations import HandlerKind, Result, Success, Target
 from perdure.node.ingress import responses
 from perdure.node.ingress.content_types import output_content_type
@@ -275,7 +274,8 @@ class PendingFetch(Pending):
         """Responds that there is no such invocation, or that its result has expired."""
         id_text = format_invocation_id(invocation)
         if verb is Verb.ATTACH:
-            self.respond(responses.failure(NOT_FOUND, id_text, 0), is_invocation=True)
+            failure = missing_result(invocation)
+            self.respond(responses.failure(failure, id_text, 0), is_invocation=True)
         else:
             self.reject(NotFound(f"there is no invocation {id_text}, or its result has expired"))
 

@@ -15,7 +15,8 @@ from tests.engine.entries import (
 from tests.engine.lifecycle_steps import invocation_with_status
 
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
-from perdure.engine.commands.apply_version import TIMED_KEYS, VERSIONS
+from perdure.core.ids import format_invocation_id
+from perdure.engine.commands.apply_version import EXPLAINED_MISSING_RESULTS, TIMED_KEYS, VERSIONS
 from perdure.engine.commands.commands import Kill, RaiseApplyVersion
 
 
@@ -40,6 +41,20 @@ def test_results_of_other_invocations(entry: type, kind: str) -> None:
     assert found == {1: "value done", 2: "failure 418 teapot", 3: "failure 404 not found"}
     assert sorted(harness.journal(caller)[4:]) == [f"{kind}Completion({n})" for n in (1, 2, 3)]
     harness.check()
+
+
+@pytest.mark.parametrize("version", [EXPLAINED_MISSING_RESULTS - 1, EXPLAINED_MISSING_RESULTS])
+def test_missing_result_is_explained(version: int) -> None:
+    harness = EngineHarness()
+    harness.propose(RaiseApplyVersion(version, VERSIONS[version]), harness.partitions[0])
+    caller, id = harness.invoke(), workflow_invocation_id("Signup", "k")
+    expected = "failure 404 not found"
+    if version >= EXPLAINED_MISSING_RESULTS:
+        id_text = format_invocation_id(id)
+        expected += f": there is no invocation {id_text}, or its result has expired"
+    for entry in (attach(1, id), get_output(2, id), attach_workflow(3, "Signup", "k")):
+        harness.effects(caller, entry)
+        assert harness.last(caller) == expected
 
 
 def test_attach_waits_but_get_output_does_not() -> None:

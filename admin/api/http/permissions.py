@@ -60,4 +60,4 @@ def check_invocation(
             cases look the same, so that a hidden invocation's existence isn't revealed.
     """
     if target is None or not caller.may(permission, target.service, target.handler, target.key):
-        raise NotFound(f"there is no invocation {format_invocation_id(id)}")
+        raise NotFound(f"there is no invocation {format_invocation_id(id)}, or it has expired")

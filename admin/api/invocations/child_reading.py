@@ -31,6 +31,7 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import INSPECTION_BYTES_PER_ITERATION
+from perdure.engine.outcomes import missing_result
 from perdure.engine.tables.invocations import Failure, Inboxed, Scheduled
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix
@@ -52,6 +53,7 @@ _KINDS: dict[int, ChildKind] = {
 }
 _WORK = (*_KINDS, MessageType.RUN_COMMAND)
 _NOT_FOUND = "it is no longer retained, or has not been delivered yet"
+_MISSING_RESULT = "its result had expired, or there was no such invocation"
 
 
 class Child(msgspec.Struct, kw_only=True):
@@ -262,8 +264,12 @@ def _child_of(
         failure = None
         if result.message.WhichOneof("result") == "failure":
             failure = Failure(result.message.failure.code, result.message.failure.message)
-        child.status, child.result_index = "completed", result.index
-        child.reason = reason_of_result(failure, format_time(result.appended_at_ms))
+        child.result_index = result.index
+        if failure and child.id and failure == missing_result(parse_invocation_id(child.id)):
+            child.unknown = _MISSING_RESULT  # The child itself may well have succeeded.
+        else:
+            child.status = "completed"
+            child.reason = reason_of_result(failure, format_time(result.appended_at_ms))
     return child
 
 
@@ -275,7 +281,7 @@ def _add_state(child: Child, link: Link | None) -> None:
     if link is None:
         if child.id:
             child.is_retained = False
-        if child.status is UNSET:
+        if child.status is UNSET and child.unknown is UNSET:
             child.unknown = _NOT_FOUND if child.id else "it has not been delivered yet"
         return
     child.target = child.target or link.target

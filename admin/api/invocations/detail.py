@@ -185,7 +185,7 @@ def follow_joined(context: Context, call: InvocationId) -> InvocationId:
 def _find_row(context: Context, target: InvocationId) -> Invocation:
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
-        raise NotFound(f"there is no invocation {format_invocation_id(target)}")
+        raise NotFound(f"there is no invocation {format_invocation_id(target)}, or it has expired")
     return row
 
 

@@ -96,7 +96,7 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     store = context.gateway.store(partition_key_of(target))
     row = store.invocations.get(target)
     if row is None:
-        raise NotFound(f"there is no invocation {request.parameters['id']}")
+        raise NotFound(f"there is no invocation {request.parameters['id']}, or it has expired")
     summary = reader.summary(target, row)
     lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
     start = link_of(summary)

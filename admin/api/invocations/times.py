@@ -83,7 +83,7 @@ async def get_times(context: Context, request: Request) -> InvocationTimes:
     store = context.gateway.store(partition_key_of(id))
     row = store.invocations.get(id)
     if row is None:
-        raise NotFound(f"there is no invocation {request.parameters['id']}")
+        raise NotFound(f"there is no invocation {request.parameters['id']}, or it has expired")
     course = read_course(store, id, row, context.clock.now_ms(), INSPECTION_PAGE_MAX)
     session = context.gateway.session_of(id) if isinstance(row, Invoked) else None
     is_waiting = False
