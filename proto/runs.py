@@ -36,6 +36,9 @@ EXPLICIT_CANCEL = "explicit cancel"
 DEFAULT_VALUES = "perdure defaults"
 """The name of the journal entry for the values that default factories gave to missing fields."""
 
+REFUSED_INPUT = "perdure refused input"
+"""The name of the journal entry that replaces a call whose input would have failed a batch."""
+
 KEEP_STATE = "keep state"
 """The name of the journal entry with which a rerun skips a write that was already stored."""
 
@@ -57,6 +60,7 @@ MARKERS = (
     EXPLICIT_CANCEL,
     DEFER_CANCELLATION,
     DEFAULT_VALUES,
+    REFUSED_INPUT,
     KEEP_STATE,
     RELOAD_STATE,
 )

@@ -312,9 +312,10 @@ class AccessRefused(TerminalError):
 
 
 class SendsRefused(TerminalError):
-    """Raised by ``send_many`` if the server refused some inputs.
+    """Raised by ``send_many`` if some inputs were refused.
 
-    All other inputs were accepted.
+    The server may refuse an input, and the client refuses one that would fail a batch. All other
+    inputs were accepted.
 
     Args:
         message: A summary of the refusals.

@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import Coroutine, Generator, Mapping
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypedDict, TypeVar
 
 from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE, format_host
 from perdure.sdk import strict_mode
+from perdure.sdk.api.batch_inputs import record_refusal
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
@@ -63,11 +64,14 @@ class Call(_Awaited[R]):
     is_call = True
     creator = 0  # the number of the task that made it
 
-    def __init__(self, invocation: HandlerAttempt, id_completion: int, completion: int) -> None:
+    def __init__(
+        self, invocation: HandlerAttempt, id_completion: int | None, completion: int | None
+    ) -> None:
         super().__init__(invocation.loop, completion)
         self._attempt = invocation
         self._is_cancelled = False
-        invocation.listen(id_completion, self._learn_id)
+        if id_completion is not None:  # a refused call starts no invocation
+            invocation.listen(id_completion, self._learn_id)
 
     def cancel(self, msg: Any = None) -> bool:
         """Cancels the called invocation.
@@ -199,6 +203,10 @@ def _record(attempt: HandlerAttempt, command: commands.Command) -> None:
     attempt.journal.add(command)
 
 
+def _raise(error: TerminalError) -> NoReturn:
+    raise error
+
+
 class CallKeywords(TypedDict, total=False):
     """The options of ``Handler.using``, for the methods that pass them on."""
 
@@ -247,12 +255,17 @@ class CallOptions(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Calls the handler. Await the returned ``Call`` to get the result."""
-        attempt, request, called, reader = self._request(args, kwargs)
+        attempt, request, content, called, reader = self._request(args, kwargs)
         if self._delay:
             raise TypeError(
                 "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
             )
         self._check_other(attempt)
+        if (refusal := record_refusal(attempt, called, content)) is not None:
+            refused: Call[R] = Call(attempt, None, None)
+            refused.place = attempt.journal.last_place
+            refused.settle(_raise, refusal)  # `asyncio.gather` must still get the other calls
+            return refused
         if attempt.observer is not None:
             attempt.observer.on_call("call", called, self._key, args, kwargs)
         journal = attempt.journal
@@ -277,7 +290,9 @@ class CallOptions(Generic[P, R]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for its result. See ``Handler.send``."""
-        attempt, request, called, reader = self._request(args, kwargs)
+        attempt, request, content, called, reader = self._request(args, kwargs)
+        if (refusal := record_refusal(attempt, called, content)) is not None:
+            raise refusal
         if attempt.observer is not None:
             attempt.observer.on_call("send", called, self._key, args, kwargs)
         with attempt.loop.hidden():  # building a schema for the first time may run user code
@@ -305,8 +320,11 @@ class CallOptions(Generic[P, R]):
 
     def _request(
         self, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> "tuple[HandlerAttempt, commands.Request, Handler[..., Any], Handler[..., Any]]":
-        """Builds the request. Also returns the definitions that encode and read its input."""
+    ) -> "tuple[HandlerAttempt, commands.Request, bytes, Handler[..., Any], Handler[..., Any]]":
+        """Builds the request.
+
+        Also returns its unencrypted input, and the definitions that encode and read that input.
+        """
         handler = self._handler
         if not is_in_handler():
             name, code = f"{handler.service_name}.{handler.name}", self._format_reference()
@@ -325,7 +343,7 @@ class CallOptions(Generic[P, R]):
         definitions = handler._definitions
         called = definitions.choose_for_call(args, kwargs) if definitions else handler
         argument, headers = called.signature.encode(args, kwargs), self._headers
-        argument = restore_set_order(attempt, argument, called.signature.decode)
+        argument = content = restore_set_order(attempt, argument, called.signature.decode)
         reader = definitions.find_reader(attempt, called, argument) if definitions else handler
         if called is not handler:
             with attempt.loop.hidden():
@@ -341,7 +359,7 @@ class CallOptions(Generic[P, R]):
             self._idempotency_key,
             *self._limits,
         )
-        return attempt, request, called, reader
+        return attempt, request, content, called, reader
 
     def _check_other(self, attempt: HandlerAttempt) -> None:
         """Raises ``RuntimeError`` on a call between exclusive handlers of the same object.

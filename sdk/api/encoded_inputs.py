@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from perdure.proto.input_values import HEADER, is_json, make_header
+from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.input_templates import find_defaults, find_pointers
 from perdure.sdk.runtime.payloads import UNCHANGED, Payloads
 from perdure.sdk.serialization.json_text import join_items, split_items
@@ -37,9 +38,7 @@ def encode_input(
     """Encodes a call's input with the payload codec. Returns the input and headers to send."""
     if not content or payloads_of(handler, payloads).codec is None:
         return content, headers
-    gather = handler.options.gather
-    is_batch = gather is not None and (gather.within or gather.count)
-    if is_batch and (items := split_items(content)) is not None:
+    if is_batch(handler) and (items := split_items(content)) is not None:
         # The server joins the lists of several calls, so each item is encoded separately.
         encoded = join_items([payloads.encode_json(each, "item") for each in items])
     else:

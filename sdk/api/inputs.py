@@ -16,6 +16,7 @@ import msgspec
 
 from perdure.proto.frames import MessageType
 from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_same
+from perdure.sdk.api.batch_inputs import advise_on_batch, is_batch
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.api.former_inputs import read_former
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
@@ -159,7 +160,9 @@ def _decode(
         is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(attempt) or not is_present:
             raise _unreadable(handler, attempt, failure) from failure
-        raise explain_input(handler.signature, payload, failure) from failure.__cause__
+        with attempt.loop.hidden():  # validators run again, once for each item
+            advice = advise_on_batch(handler, attempt.start.name, payload)
+        raise explain_input(handler.signature, payload, failure, advice) from failure.__cause__
 
 
 def _choose_declaration(
@@ -167,8 +170,8 @@ def _choose_declaration(
 ) -> str:
     """Returns the sender's declaration if this code has caught up with it, or else ``accepted``."""
     sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
-    run, gather = attempt.start.run, handler.options.gather
-    if not sent or (run and run.number) or (gather and (gather.within or gather.count)):
+    run = attempt.start.run
+    if not sent or (run and run.number) or is_batch(handler):
         return accepted  # the input doesn't come from that sender alone
     # The checksum also depends on library versions, so added parameters are recognized by name.
     names = {*unquote(sent.partition(":")[0]).split(",")}

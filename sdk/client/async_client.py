@@ -31,6 +31,7 @@ from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UP
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import KeyMaker, is_automatic
+from perdure.sdk.api.batch_inputs import check_input
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
@@ -45,6 +46,7 @@ from perdure.sdk.api.server_options import (
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.responses import (
+    RetriedResponse,
     check_conclusive,
     find_own_run,
     is_unused,
@@ -69,6 +71,8 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from perdure.sdk.api.handlers import Object
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.schedules import Schedules
@@ -85,6 +89,7 @@ A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
 if TYPE_CHECKING:
     BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
+    InputKey: TypeAlias = Callable[[Any], str | int | UUID]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
 _ENTROPY = SystemEntropy()
@@ -287,30 +292,39 @@ class Client:
         self,
         handler: "BulkHandler[A, R]",
         inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+        *,
+        key: "InputKey | None" = None,
     ) -> "list[Started[R]]":
         """Starts a handler once for each input, sending up to 500 inputs per request.
 
             emails = await client.send_many(welcome, addresses)
 
         This isn't atomic: after an error, some inputs may have been accepted. To make it safe to
-        repeat, set an idempotency key with ``using``. Input ``n`` then has the key ``KEY/n``.
+        repeat, set an idempotency key with ``using``. Input ``n`` then has the key ``KEY/n``,
+        and the client logs a warning if it skips inputs as already sent. If the list may change
+        between runs, pass ``key`` too.
 
         Args:
             handler: The handler, such as ``welcome`` or ``Stock("tea").reserve``.
             inputs: The argument for each invocation. If the handler has several required
                 parameters, each input is a tuple of arguments. Otherwise, tuples aren't unpacked.
+            key: A function that returns an input's own key, as a string, integer or UUID. It takes
+                the place of the input's position, and is the whole idempotency key if ``using``
+                doesn't set one. Inputs with the same key share one invocation.
 
         Returns:
             A ``Started`` for each input, in the same order.
 
         Raises:
-            TypeError: An input is a tuple that the handler can't receive as a single argument.
-            SendsRefused: The server refused some inputs, and accepted the others.
+            TypeError: An input is a tuple that the handler can't receive as a single argument, or
+                ``key`` returned another type.
+            ValueError: ``key`` returned a blank string, or one with a control character.
+            SendsRefused: Some inputs were refused, and the others were accepted.
             TerminalError: The handler doesn't exist (``code`` 404).
             AccessRefused: The token is missing or invalid, or lacks the required permission.
             Unreachable: The server can't be reached.
         """
-        return await self.using().send_many(handler, inputs)
+        return await self.using().send_many(handler, inputs, key=key)
 
     def invocation(
         self, handler: Handler[P, R] | BoundHandler[P, R] | Method[Any, P, R], invocation_id: str
@@ -563,6 +577,7 @@ class Client:
                     method, path, body = "GET", f"/restate/invocation/{run}/attach", b""
                     headers = [each for each in headers if not each[0].startswith(b"content-")]
                     continue
+                response = RetriedResponse(response.status, response.headers, response.body)
             try:
                 return raise_for_status(response, method, self.payloads)
             except Unreachable:
@@ -761,12 +776,18 @@ class ClientCall:
         self,
         handler: "BulkHandler[A, R]",
         inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+        *,
+        key: "InputKey | None" = None,
     ) -> "list[Started[R]]":
         """Starts a handler once for each input. See ``Client.send_many``."""
-        from perdure.sdk.client.bulk_sends import BulkSend, list_sends  # rarely needed
+        from perdure.sdk.client.bulk_sends import (  # rarely needed
+            BulkSend,
+            SkippedInputs,
+            list_sends,
+        )
 
-        bulk = BulkSend(self, handler)
-        await bulk.run(list_sends(handler, inputs, self._idempotency_key))
+        bulk = BulkSend(self, handler, SkippedInputs.of(self, handler, key))
+        await bulk.run(list_sends(handler, inputs, self._idempotency_key, key))
         origin = self._client, handler_of(handler).signature.result
         handles: list[Started[R]] = [Started(id) for id in bulk.check()]
         for started in handles:
@@ -785,21 +806,23 @@ class ClientCall:
         self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool
     ) -> tuple[Codec, bytes]:
         handler, key = target_of(target)
-        body, headers = self._encode(handler, args, kwargs)
+        body, headers = self._encode(handler, handler.signature.encode(args, kwargs))
         idempotency_key = None  # a single-use workflow is already deduplicated by its key
         if handler.kind != "WORKFLOW" or handler.service.service_options.reusable:
             # An automatic key belongs to one call, and this object may be used for many.
             idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
             headers["idempotency-key"] = idempotency_key
         verb = "send" if is_send else "call"
-        content = await self._post(handler, key, verb, body, headers, idempotency_key)
-        return handler.signature.result, content
+        response = await self._post(handler, key, verb, body, headers, idempotency_key)
+        return handler.signature.result, response.body
 
-    def _encode(
-        self, handler: Handler[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[bytes, dict[str, str]]:
-        """Serializes a call's arguments, and returns the request body and its headers."""
-        body = handler.signature.encode(args, kwargs)
+    def _encode(self, handler: Handler[..., Any], body: bytes) -> tuple[bytes, dict[str, str]]:
+        """Returns the request body and its headers for a call's serialized arguments.
+
+        Raises:
+            TerminalError: The input would fail a batch.
+        """
+        check_input(handler, body)
         if not body:
             return body, {}
         headers = {"content-type": handler.signature.content_type or BINARY}
@@ -816,8 +839,8 @@ class ClientCall:
         body: bytes,
         own_headers: Mapping[str, str],
         idempotency_key: str | None,
-    ) -> bytes:
-        """Posts an encoded call to the handler's ingress URL, and returns the response body.
+    ) -> WholeResponse:
+        """Posts an encoded call to the handler's ingress URL, and returns the response.
 
         The headers, scope and delay from ``Client.using`` are applied. ``verb`` selects a call, a
         send or a bulk send.
@@ -845,7 +868,7 @@ class ClientCall:
         self._client._observe(handler.service_name, idempotency_key, response)
         if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
             warn_of_call_options(handler, headers)
-        return response.body
+        return response
 
 
 def _format_path(service: str, key: str | None, handler: str, verb: str, scope: str | None) -> str:

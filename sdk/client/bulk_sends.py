@@ -1,21 +1,25 @@
 """Implements ``send_many``, which batches inputs and tracks which ones the server has accepted."""
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import count, repeat
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
+from uuid import UUID
 
 import msgspec
 
 from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
 from perdure.proto import input_values
 from perdure.proto.bulk_sends import JSON, VERB, Input
+from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
+from perdure.sdk.client.responses import RetriedResponse
 from perdure.sdk.errors import SendsRefused, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.serialization.codec_interface import Codec
+from perdure.web.buffered_response import WholeResponse
 
 if TYPE_CHECKING:
-    from perdure.sdk.client.async_client import ClientCall
+    from perdure.sdk.client.async_client import ClientCall, InputKey
 
 KeyedArguments = tuple[str | None, tuple[Any, ...]]
 """One call's idempotency key and positional arguments. If the key is None, one is generated."""
@@ -25,12 +29,14 @@ _BYTES_MAX = BULK_SEND_BYTES_MAX // 2  # leaves room for base64 and JSON
 _NEEDS_SINGLE_SENDS = (400, 413)  # an older server, or one with a low request size limit
 _FATAL = (401, 403, 404)  # the other inputs would fail in the same way
 _UNAVAILABLE = 503
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f]")  # a single send has its key in a header
 
 
 class _Reply(msgspec.Struct, rename="camel"):
     """The server's JSON reply for one input: an invocation ID or an error."""
 
     invocation_id: str | None = None
+    status: str = ""
     code: int = 0
     message: str = ""
 
@@ -38,11 +44,16 @@ class _Reply(msgspec.Struct, rename="camel"):
 _DECODER = msgspec.json.Decoder(list[_Reply])
 
 
-def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[KeyedArguments]:
+def list_sends(
+    target: Any, inputs: Iterable[Any], prefix: str | None, key: "InputKey | None"
+) -> Iterator[KeyedArguments]:
     """Yields the idempotency key and positional arguments for each input of ``send_many``.
 
+    ``prefix`` is the idempotency key from ``using``.
+
     Raises:
-        TypeError: The handler starts a workflow, or the inputs have the wrong type.
+        TypeError: The handler starts a workflow, or the inputs or their keys have the wrong type.
+        ValueError: An input's key is invalid.
     """
     handler = target_of(target)[0]
     if handler.kind == "WORKFLOW":
@@ -52,8 +63,7 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
     signature = handler.signature
     parameters = [signature.parameters[name] for name in signature.arguments]
     required = sum(each.default is each.empty for each in parameters)
-    keys = (f"{key}/{index}" for index in count()) if key else repeat(None)
-    for input, own_key in zip(inputs, keys, strict=False):
+    for index, input in enumerate(inputs):
         if required > 1 and not isinstance(input, tuple):
             raise TypeError(
                 f"{handler!r} needs {required} arguments, so each input must be a tuple of them, "
@@ -67,7 +77,38 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
                     "Tuples are unpacked only for handlers with several required parameters, so "
                     "use send() to pass optional arguments"
                 )
+        own_key = None if key is None else _format_key(key(input), index)
+        if prefix:
+            own_key = f"{prefix}/{own_key or index}"
         yield own_key, input if required > 1 else (input,)
+
+
+def _format_key(key: object, index: int) -> str:
+    """Converts an input's key to text. A key such as None would merge unrelated inputs."""
+    if isinstance(key, bool) or not isinstance(key, str | int | UUID):
+        raise TypeError(
+            f"key= must return a string, an integer or a UUID, but returned {type(key).__name__} "
+            f"for the input at index {index}"
+        )
+    text = str(key)
+    if not text.strip() or _CONTROL_CHARACTER.search(text):
+        raise ValueError(
+            f"the key of the input at index {index} is blank or contains a control character, such "
+            "as a line break"
+        )
+    return text
+
+
+def make_refusal(ids: list[str | None], errors: dict[int, TerminalError]) -> SendsRefused:
+    """Returns the exception that reports the refused inputs, of which there is at least one."""
+    index = min(errors)
+    refusal = SendsRefused(
+        f"perdure refused {len(errors):,} of {len(ids):,} inputs. The first is at index "
+        f"{index}: {errors[index]}",
+        code=errors[index].code,
+    )
+    refusal.ids, refusal.errors = ids, dict(sorted(errors.items()))
+    return refusal
 
 
 def _find_mismatch(codec: Codec, value: object) -> str | None:
@@ -79,13 +120,59 @@ def _find_mismatch(codec: Codec, value: object) -> str | None:
     return None
 
 
+class SkippedInputs:
+    """Warns of the inputs that the server skipped because their positions had already been sent."""
+
+    def __init__(self, handler: object) -> None:
+        self._handler = handler
+        self._count = 0
+        self._is_exact = True
+        self._unfinished = 1  # the operation itself, and each of its deferred sends
+
+    @classmethod
+    def of(cls, call: "ClientCall", target: Any, key: "InputKey | None") -> Self | None:
+        """Returns a counter if the inputs have positional keys, and otherwise None."""
+        return cls(target_of(target)[0]) if call._idempotency_key and key is None else None
+
+    def count(self, status: str, *, is_retry: bool) -> None:
+        """Counts one input. After a retry, the earlier send may have been this operation's own."""
+        if status == "PreviouslyAccepted":
+            self._count += not is_retry
+            self._is_exact &= not is_retry
+
+    def defer(self) -> None:
+        """Postpones the warning until ``count_deferred`` has received one more response."""
+        self._unfinished += 1
+
+    def count_deferred(self, response: WholeResponse) -> None:
+        """Counts the response to a send that waited for a transaction."""
+        status = msgspec.json.decode(response.body, type=_Reply).status
+        self.count(status, is_retry=isinstance(response, RetriedResponse))
+        self.finish()
+
+    def finish(self) -> None:
+        """Logs the warning, unless responses are outstanding."""
+        self._unfinished -= 1
+        if self._count and not self._unfinished:
+            _log.warning(
+                "send_many skipped %s of the inputs to %s as already sent, judging by their "
+                "positions in the list. If the list has changed, it may have skipped the wrong "
+                "ones. Pass key= to identify each input",
+                f"{'' if self._is_exact else 'at least '}{self._count}",
+                repr(self._handler),
+            )
+
+
 class BulkSend:
     """Runs one ``send_many`` operation, and records the invocation ID or error for each input."""
 
-    def __init__(self, call: "ClientCall", target: Any) -> None:
-        self._call, self._client = call, call._client
+    def __init__(
+        self, call: "ClientCall", target: Any, skipped: SkippedInputs | None = None
+    ) -> None:
+        self._call, self._client, self._skipped = call, call._client, skipped
         self._handler, self._key = target_of(target)
         self._has_warned = False
+        self._is_retry = False  # the current request repeats inputs whose outcome is unknown
         # The invocation ID of each input so far, or None if it isn't known to have been accepted.
         self.ids: list[str | None] = []
         # The error for each rejected input, by index.
@@ -99,7 +186,9 @@ class BulkSend:
         batch, size = dict[int, Input](), 0
         try:
             for index, (key, args) in enumerate(sends):
-                input = self._encode(key, args)
+                self.ids.append(None)
+                if (input := self._encode(index, key, args)) is None:
+                    continue
                 own_size = len(input.body) + len(key or "") + len(input.input_values or "")
                 if len(batch) == BULK_SEND_INPUTS_MAX or (batch and size + own_size > _BYTES_MAX):
                     await self._send_batch(batch)
@@ -111,35 +200,39 @@ class BulkSend:
             if accepted := len(self.ids) - self.ids.count(None):
                 error.add_note(f"The server had accepted at least {accepted:,} of the inputs.")
             raise
+        finally:
+            if self._skipped is not None:
+                self._skipped.finish()
 
     def check(self) -> list[str]:
         """Checks that every input was accepted, and returns the invocation IDs.
 
         Raises:
-            SendsRefused: The server rejected at least one input.
+            SendsRefused: At least one input was refused.
         """
         if self.errors:
-            index = min(self.errors)
-            refusal = SendsRefused(
-                f"the server refused {len(self.errors):,} of {len(self.ids):,} inputs. The first "
-                f"is at index {index}: {self.errors[index]}",
-                code=self.errors[index].code,
-            )
-            refusal.ids, refusal.errors = self.ids, self.errors
-            raise refusal
+            raise make_refusal(self.ids, self.errors)
         return [id for id in self.ids if id is not None]
 
-    def _encode(self, key: str | None, args: tuple[Any, ...]) -> Input:
-        body, headers = self._call._encode(self._handler, args, {})
+    def _encode(self, index: int, key: str | None, args: tuple[Any, ...]) -> Input | None:
+        """Returns an input's wire form, or None if it is refused because it would fail a batch."""
+        try:
+            body, headers = self._call._encode(
+                self._handler, self._handler.signature.encode(args, {})
+            )
+        except TerminalError as error:
+            if not is_batch(self._handler):
+                raise
+            self.errors[index] = error
+            return None
         return Input(body, key, headers.get("content-type", JSON), headers.get(input_values.HEADER))
 
     async def _send_batch(self, batch: dict[int, Input]) -> None:
-        self.ids += [None] * len(batch)
         # Keys are generated as late as possible, because their format depends on the last response.
         for input in batch.values():
             if input.idempotency_key is None:
                 input.idempotency_key = self._client._make_key(self._handler.service_name)
-        remaining, pauses_s = batch, iter(_PAUSES_S)
+        remaining, pauses_s, self._is_retry = batch, iter(_PAUSES_S), False
         while unavailable := await self._send_together(remaining):
             if len(unavailable) < len(remaining):
                 # Some inputs got through, so reset the retry budget.
@@ -148,6 +241,7 @@ class BulkSend:
                 raise Unreachable(unavailable[min(unavailable)])
             await self._client._pause(pause_s)
             remaining = {index: batch[index] for index in unavailable}
+            self._is_retry = True
         for index in batch:
             if index in self.errors and self.errors[index].code in _FATAL:
                 raise self.errors[index]
@@ -163,7 +257,7 @@ class BulkSend:
         inputs, unavailable = [*batch.values()], {}
         body, key = msgspec.json.encode(inputs), inputs[0].idempotency_key
         try:
-            content = await self._call._post(
+            response = await self._call._post(
                 self._handler, self._key, VERB, body, {"content-type": JSON}, key
             )
         except TerminalError as error:
@@ -172,14 +266,20 @@ class BulkSend:
             else:
                 self.errors |= dict.fromkeys(batch, error)
             return {}
-        for index, reply in zip(batch, _DECODER.decode(content), strict=True):
+        for index, reply in zip(batch, _DECODER.decode(response.body), strict=True):
             if reply.invocation_id is not None:
-                self.ids[index] = reply.invocation_id
+                self._accept(index, reply, response)
             elif reply.code == _UNAVAILABLE:
                 unavailable[index] = reply.message
             else:
                 self.errors[index] = TerminalError(reply.message, code=reply.code)
         return unavailable
+
+    def _accept(self, index: int, reply: _Reply, response: WholeResponse) -> None:
+        self.ids[index] = reply.invocation_id
+        if self._skipped is not None:
+            is_retry = self._is_retry or isinstance(response, RetriedResponse)
+            self._skipped.count(reply.status, is_retry=is_retry)
 
     async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
         """Sends each input in a separate request, as a fallback for a bulk request.
@@ -196,13 +296,13 @@ class BulkSend:
             if input.input_values is not None:
                 headers[input_values.HEADER] = input.input_values
             try:
-                content = await self._call._post(
+                response = await self._call._post(
                     self._handler, self._key, "send", input.body, headers, key
                 )
             except TerminalError as error:
                 self.errors[index] = error
                 continue
-            self.ids[index] = msgspec.json.decode(content, type=_Reply).invocation_id
+            self._accept(index, msgspec.json.decode(response.body, type=_Reply), response)
             if cause is not None and not self._has_warned:
                 self._has_warned = True
                 _log.warning(

@@ -22,6 +22,10 @@ _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
 _PAGE_CHARACTERS_MAX = 200  # enough for the title of a proxy's error page
 
 
+class RetriedResponse(WholeResponse, frozen=True):
+    """The response to a retry, after an attempt that the server may have accepted."""
+
+
 def is_unused(response: WholeResponse | StreamFailure) -> bool:
     """Returns whether a request certainly failed before the server accepted it.
 

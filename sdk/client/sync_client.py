@@ -41,7 +41,7 @@ from perdure.web.request_stream import StreamFailure
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
-    from perdure.sdk.client.async_client import BulkHandler
+    from perdure.sdk.client.async_client import BulkHandler, InputKey
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters
     from perdure.sdk.client.sync_schedules import SyncSchedules
@@ -164,9 +164,11 @@ class SyncClient:
         self,
         handler: "BulkHandler[A, R]",
         inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+        *,
+        key: "InputKey | None" = None,
     ) -> "list[SyncStarted[R]]":
         """Starts a handler once for each input. See ``Client.send_many``."""
-        return self.using().send_many(handler, inputs)
+        return self.using().send_many(handler, inputs, key=key)
 
     def lookup(
         self,
@@ -254,12 +256,17 @@ class SyncCall:
         self,
         handler: "BulkHandler[A, R]",
         inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+        *,
+        key: "InputKey | None" = None,
     ) -> "list[SyncStarted[R]]":
         """Starts a handler once for each input. See ``Client.send_many``."""
         has_loop = not isinstance(self._runner, InlineRunner)
         if has_loop and not isinstance(inputs, str | bytes | Mapping):
             inputs = [*cast("Iterable[A]", inputs)]  # a lazy query mustn't run on the event loop
-        handles = self._runner.run(self._with_trace().send_many(handler, inputs))
+            if key is not None:  # and neither may a key that reads a model's related object
+                keys = iter([*map(key, inputs)])
+                key = lambda _: next(keys)  # noqa: E731
+        handles = self._runner.run(self._with_trace().send_many(handler, inputs, key=key))
         return [bind_started(started, self._runner) for started in handles]
 
     def _with_trace(self) -> ClientCall:

@@ -62,6 +62,7 @@ class OutboxCall:
         Raises:
             TypeError: ``db`` is something else, such as an engine or a pool.
             ValueError: The server would reject the call.
+            TerminalError: The handler batches its calls, and the input is invalid.
             RuntimeError: ``db`` is in autocommit mode, isn't PostgreSQL, or lacks the table.
             OutsideStep: A handler called this method outside a step.
         """

@@ -26,6 +26,7 @@ from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.proto.outbox import RESERVED_PREFIXES, SendOptions, encode_headers, is_option_header
 from perdure.proto.templates import Template, TemplateValues
 from perdure.sdk.api import unique
+from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.input_templates import adapt_template, find_defaults
@@ -90,7 +91,7 @@ def make_row(
     )
     _check_unique(handler, values)
     _check_labels(handler, values)
-    if (gather := handler.options.gather) and (gather.within or gather.count):
+    if is_batch(handler):
         _check_size(f"the batched input of {name}", body, COALESCED_BYTES_MAX)
     content = msgspec.json.encode(body) if options.is_base64 else body
     _check_size(f"the stored input of {name}", content, OUTBOX_INPUT_BYTES_MAX)

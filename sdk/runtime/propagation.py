@@ -26,7 +26,8 @@ def propagate(variable: ContextVar[T]) -> ContextVar[T]:
 
     Call it at the top level of a module that both clients and workers import. Values must be
     strings. They are sent in the ``x-perdure-context-<name>`` header, so note that a codec doesn't
-    encrypt them and that any caller can set them.
+    encrypt them and that any caller can set them. They aren't part of any key, such as an
+    idempotency key or a unique key.
 
     Args:
         variable: The context variable. Its name must be unique, and is limited to 64 letters,

@@ -14,11 +14,13 @@ from perdure.sdk.serialization.signature_advice import is_context
 _KEYS_COMPARED_MAX = 20
 
 
-def explain_input(signature: Signature, payload: bytes, error: TerminalError) -> TerminalError:
-    """Adds advice to the error for a rejected input, if the mistake is a common one."""
+def explain_input(
+    signature: Signature, payload: bytes, error: TerminalError, advice: str = ""
+) -> TerminalError:
+    """Adds ``advice`` to the error for a rejected input, or else advice on a common mistake."""
     if type(error) is not TerminalError or error.metadata:
         return error  # it comes from the program's own validator, and callers may depend on it
-    advice = _advise_on_input(signature, payload)
+    advice = advice or _advise_on_input(signature, payload)
     return TerminalError(f"{error.message}. {advice}", code=error.code) if advice else error
 
 

@@ -2,8 +2,10 @@
 
 import asyncio
 from collections.abc import Iterator
+from threading import get_ident
 from typing import Any
 from unittest.mock import patch
+from uuid import UUID
 
 import pytest
 
@@ -30,6 +32,7 @@ from perdure.node.partition.gateway import LocalGateway
 from perdure.sdk.client import bulk_sends
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
+from perdure.web.request_stream import StreamFailure
 
 mail = Service("BulkMail", elsewhere=True)
 
@@ -151,6 +154,61 @@ def test_a_key_makes_an_interrupted_batch_safe_to_repeat(client: SyncClient, pat
     handles = keyed.send_many(add, range(5))
     assert handles[-1].result() == [0, 1, 2, 3, 4]
     assert client.lookup(add, idempotency_key="import/3").id == handles[3].id
+
+
+def test_own_keys_make_an_edited_list_safe_to_repeat(client: SyncClient, paths, caplog) -> None:
+    keyed, add = client.using(idempotency_key="edited"), BulkLog("keys").add
+    keyed.send_many(add, [5, 0, 7], key=lambda line: line)
+    handles = keyed.send_many(add, iter([8, 7, 0, 5, 8, 9]), key=lambda line: line)
+    assert handles[-1].result() == [5, 0, 7, 8, 9]
+    assert client.lookup(add, idempotency_key="edited/0").id == handles[2].id
+    assert "skipped" not in caplog.text
+
+
+@pytest.mark.parametrize("key", ["Müller/ß x", UUID(int=7), -1])
+def test_own_key_is_the_same_in_bulk_and_alone(client: SyncClient, key: Any) -> None:
+    together = client.send_many(measure, ["a", "bb"], key=lambda text: key)
+    (alone,) = client.send_many(measure, ["ccc"], key=lambda text: key)
+    single = client.using(idempotency_key=str(key)).send(measure, "dddd")
+    assert {each.id for each in together} == {alone.id} == {single.id}
+
+
+@pytest.mark.parametrize("key", [None, True, 1.5, object(), "", " ", "ada\n"])
+def test_unsuitable_keys(client: SyncClient, paths, key: Any) -> None:
+    with pytest.raises(ValueError if isinstance(key, str) else TypeError, match="index 1"):
+        client.send_many(measure, ["a", "b"], key={"a": "a", "b": key}.get)
+    assert paths == []
+
+
+def test_keys_are_computed_in_the_callers_thread(client: SyncClient) -> None:
+    threads = []
+    client.send_many(measure, ["a"], key=lambda _: threads.append(get_ident()) or "thread")
+    assert threads == [get_ident()]
+
+
+def test_skipped_positions_are_counted_in_one_warning(client: SyncClient, paths, caplog) -> None:
+    keyed = client.using(idempotency_key="positions")
+    keyed.send_many(measure, ["a"] * 4)
+    client.using(idempotency_key="joined", unique="one", delay=60).send_many(measure, ["a", "b"])
+    assert "skipped" not in caplog.text
+    keyed.send_many(measure, ["b"] * 4)  # the last one is sent alone
+    assert caplog.text.count("send_many skipped") == caplog.text.count("skipped 4 of") == 1
+
+
+def test_the_clients_own_retry_skips_nothing(client: SyncClient, caplog) -> None:
+    exchange, lost = Client._exchange, []
+
+    async def lose_first_response(self: Client, *args: Any) -> Any:
+        response = await exchange(self, *args)
+        if lost:
+            return response
+        lost.append(response)
+        return StreamFailure("timeout", "no response")
+
+    with patch.object(Client, "_exchange", lose_first_response):
+        client.using(idempotency_key="retried").send_many(measure, ["a", "b"])
+    assert lost
+    assert "skipped" not in caplog.text
 
 
 def test_an_older_server_gets_single_sends(client: SyncClient, paths, caplog) -> None:

@@ -22,10 +22,11 @@ from perdure.django.delivery import Delivery, SentMessage, is_in_transaction, se
 from perdure.django.messages import Message, make_send, parse_change
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import ClientBackend, connect_async, find_backend, is_remote
+from perdure.sdk.api.batch_inputs import check_input, is_batch
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client, ClientCall, captures_context
-from perdure.sdk.client.bulk_sends import list_sends
+from perdure.sdk.client.bulk_sends import SkippedInputs, list_sends, make_refusal
 from perdure.sdk.client.deferred_sends import Accepted, find_due_time, record_send
 from perdure.sdk.client.started import Handle, Started, Status
 from perdure.sdk.client.sync_client import (
@@ -240,6 +241,7 @@ class _BlockingClient(DjangoClient):
 
 class _Call(ClientCall):
     _client: DjangoClient
+    _skipped: SkippedInputs | None = None  # set for the single sends of a `send_many`
 
     @captures_context
     async def send(self, handler: Any, *args: Any, **kwargs: Any) -> Started[Any]:
@@ -251,23 +253,40 @@ class _Call(ClientCall):
         message = make_send(handler, *request, self._scope, due_at)
         arguments = ((), {}) if is_remote(backend) else deepcopy((args, kwargs))
         delivery = Delivery(backend, message, arguments)
+        if self._skipped is not None:
+            self._skipped.defer()
+            delivery.on_response = self._skipped.count_deferred
         await client._submit(delivery)
         started: Any = _Unidentified(delivery) if delivery.id is None else Started(delivery.id)
         started.__dict__["origin"] = client, declared.signature.result
         return cast("Started[Any]", started)
 
     @captures_context
-    async def send_many(self, handler: Any, inputs: Any) -> list[Started[Any]]:
+    async def send_many(self, handler: Any, inputs: Any, *, key: Any = None) -> list[Started[Any]]:
         client = self._client
         backend = client._find_backend()
         check_message(f"the sends to {target_of(handler)[0]!r}")
         is_immediate = is_remote(backend) and not backend.has_outbox
         if is_immediate and not await client._run(partial(is_in_transaction, backend)):
-            return await super().send_many(handler, inputs)
-        single, handles = copy(self), []
-        for key, args in list_sends(handler, inputs, self._idempotency_key):
-            single._idempotency_key = key
+            return await super().send_many(handler, inputs, key=key)
+        single, declared = copy(self), target_of(handler)[0]
+        single._skipped = SkippedInputs.of(self, handler, key)
+        handles, errors = list[Any](), dict[int, TerminalError]()
+        sends = list_sends(handler, inputs, self._idempotency_key, key)
+        for index, (own_key, args) in enumerate(sends):
+            try:
+                if is_batch(declared):
+                    check_input(declared, declared.signature.encode(args, {}))
+            except TerminalError as error:
+                errors[index] = error
+                handles.append(None)
+                continue
+            single._idempotency_key = own_key
             handles.append(await single.send(handler, *args))
+        if single._skipped is not None:
+            single._skipped.finish()
+        if errors:
+            raise make_refusal([*map(_find_id, handles)], errors)
         return handles
 
 
@@ -275,8 +294,9 @@ class _SyncCall(SyncCall):
     def send(self, handler: Any, *args: Any, **kwargs: Any) -> Any:
         return self._bind(self._runner.run(self._with_trace().send(handler, *args, **kwargs)))
 
-    def send_many(self, handler: Any, inputs: Any) -> list[Any]:
-        return [*map(self._bind, self._runner.run(self._with_trace().send_many(handler, inputs)))]
+    def send_many(self, handler: Any, inputs: Any, *, key: Any = None) -> list[Any]:
+        handles = self._runner.run(self._with_trace().send_many(handler, inputs, key=key))
+        return [*map(self._bind, handles)]
 
     def _bind(self, started: Any) -> Any:
         is_identified = isinstance(started, Started)
@@ -317,6 +337,13 @@ class _SyncUnidentified(SyncHandle[Any]):
 
     def status(self) -> Status:
         return self._do(self._started._read_status())
+
+
+def _find_id(handle: Started[Any] | _Unidentified | None) -> str | None:
+    """Returns a send's invocation ID, or None if it was refused or has no ID yet."""
+    if isinstance(handle, _Unidentified):
+        return handle._delivery.id
+    return None if handle is None else handle.id
 
 
 client = SyncDjangoClient()

@@ -1,7 +1,7 @@
 """Delivers sends, signals and cancellations once the caller's database transactions commit."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import Any
@@ -26,6 +26,7 @@ from perdure.sdk.client import redirection
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.steps.once.django import MESSAGE_PREFIX, PendingTask, find_step_connection
+from perdure.web.buffered_response import WholeResponse
 
 # HTTP statuses worth retrying: they clear once the token is fixed or the queue has capacity.
 _TRANSIENT_CODES = (401, 403, 429)
@@ -64,6 +65,7 @@ class Delivery:
         id: The ID of the message's invocation, once it is known.
         has_run: Whether the commit callback has run. In a ``TestCase``, callbacks stay registered
             even after they have run.
+        on_response: Receives the server's response, unless the message goes through the outbox.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Delivery:
         self.message = msgspec.structs.replace(message, backend=backend.alias)
         self.id = message.id
         self.has_run = False
+        self.on_response: Callable[[WholeResponse], None] | None = None
         self._backend = backend
         self._arguments = arguments
         self._has_outbox = backend.has_outbox and is_remote(backend)
@@ -146,7 +149,7 @@ class Delivery:
             return
         is_collected = not is_remote(backend)
         if not is_collected or redirection.engine is not None:
-            self.id = InlineRunner().run(post(message, connect(backend)))
+            self.id = InlineRunner().run(post(message, connect(backend), self.on_response))
         if is_collected:
             args, kwargs = self._arguments
             clear_after_test(sent[backend.alias])

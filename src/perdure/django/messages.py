@@ -5,7 +5,7 @@ holds an HTTP request for the ingress, with its body already encoded by the payl
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote
@@ -28,6 +28,7 @@ from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.deferred_sends import check_request
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
+from perdure.web.buffered_response import WholeResponse
 
 Kind = Literal["send", "resolve", "reject", "cancel", "task"]
 _CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
@@ -155,7 +156,9 @@ def lane_of(invocation_id: str) -> str:
     return _format_lane(partition_key_of(parse_invocation_id(invocation_id)))
 
 
-async def post(message: Message, client: Client) -> str | None:
+async def post(
+    message: Message, client: Client, on_response: Callable[[WholeResponse], None] | None = None
+) -> str | None:
     """Sends a message to the ingress, and returns the ID of its invocation."""
     if message.name is not None and "idempotency-key" in message.headers:
         await send_signal(client, message.path, message.body, message.headers)
@@ -167,6 +170,8 @@ async def post(message: Message, client: Client) -> str | None:
     may_repeat = not _CHANGE.fullmatch(path)  # cancellations and signals without a key
     reply = await client.fetch("POST", path, message.body, message.headers, may_repeat=may_repeat)
     client._observe(message.target.partition("/")[0], message.headers.get("idempotency-key"), reply)
+    if on_response is not None:
+        on_response(reply)
     options = [name for header, name in OPTION_HEADERS.items() if header in message.headers]
     if options and APPLIED_HEADER not in dict(reply.headers):
         warn_unsupported(f"a call of {message.target}", ", ".join(options))

@@ -22,7 +22,16 @@ from tests.integrations.frameworks.django_handlers import (
     shop,
 )
 
-from perdure import OutsideStep, Service, TerminalError, Unreachable, create_step_table, step
+from perdure import (
+    Gather,
+    OutsideStep,
+    SendsRefused,
+    Service,
+    TerminalError,
+    Unreachable,
+    create_step_table,
+    step,
+)
 from perdure.django import aclient, client, delivery
 from perdure.django.tasks_api import task_backends
 from perdure.testing import Durable
@@ -57,6 +66,11 @@ async def run_step(name: str) -> str:
 @steps.handler
 async def read_tenant(number: int) -> str | None:
     return tasks.tenant.get(None)
+
+
+@steps.handler(gather=Gather(within=1))
+async def total(numbers: list[int]) -> int:
+    return sum(numbers)
 
 
 @steps.handler
@@ -119,6 +133,34 @@ def test_kept_options_use_the_context_of_the_send(engine, tenant, value):
         async_to_sync(send_later)()
         tenant.set("at the commit")
     assert [run.result() for run in engine.client.list(handler=read_tenant)] == [value] * 10
+
+
+def test_deferred_bulk_send_warns_of_skipped_positions_on_commit(engine, caplog):
+    keyed = client.using(idempotency_key="launch")
+    keyed.send_many(echo, ["a", "b"])
+    with transaction.atomic():
+        keyed.send_many(echo, ["c", "a", "b"])
+        assert "skipped" not in caplog.text
+    assert caplog.text.count("send_many skipped") == caplog.text.count("skipped 2 of") == 1
+
+
+def test_deferred_bulk_send_with_own_keys(engine, caplog):
+    client.using(idempotency_key="launch").send_many(echo, ["a", "b"], key=str)
+    with transaction.atomic():
+        send_many = async_to_sync(aclient.using(idempotency_key="launch").send_many)
+        send_many(echo, ["c", "a", "b"], key=str)
+    assert sorted(run.result() for run in engine.client.list(handler=echo)) == ["a", "b", "c"]
+    assert "skipped" not in caplog.text
+
+
+def test_invalid_input_of_a_batch_is_refused_before_the_commit():
+    with transaction.atomic():
+        with pytest.raises(TerminalError, match="wasn't sent"):
+            client.send(total, [None])
+        with pytest.raises(SendsRefused) as caught:
+            client.send_many(total, [[1], [None], [2]])
+    assert [*caught.value.errors] == [1]
+    assert [each.args for each in client.sent] == [([1],), ([2],)]
 
 
 def test_nothing_reaches_a_server_during_tests():
@@ -259,11 +301,11 @@ def test_once_step_retries_its_messages_in_order(engine, monkeypatch):
     create_step_table(transaction.atomic)
     post, attempts = delivery.post, []
 
-    def fail_second(message, server):
+    def fail_second(message, *args):
         attempts.append(message.kind)
         if len(attempts) == 2:
             raise Unreachable("no server")
-        return post(message, server)
+        return post(message, *args)
 
     monkeypatch.setattr(delivery, "post", fail_second)
     assert client.invocation(collect, client.call(run_step, "book")).result() == [1, 2]

@@ -20,6 +20,7 @@ from perdure import (
     Outbox,
     Service,
     SyncClient,
+    TerminalError,
     create_outbox_table,
     outbox_table,
 )
@@ -146,6 +147,8 @@ def test_invalid_sends_raise_inside_the_transaction(db):
     ]:
         with pytest.raises(ValueError, match=message):
             outbox.using(**options).send(db, *call)
+    with pytest.raises(TerminalError, match="whole batch"):
+        outbox.send(db, app.digest, [None])
     assert db.exec_driver_sql("select * from perdure_outbox").all() == []
 
 
