@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
+from contextvars import copy_context
 from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -27,6 +28,7 @@ from perdure import (
     state,
     step,
 )
+from perdure.sdk.runtime.propagation import propagated
 from perdure.testing import Durable
 
 pytestmark = pytest.mark.anyio
@@ -296,6 +298,26 @@ async def test_clients_call_and_deduplicate(open_guide: Open) -> None:
             await guide.run("client.invocation(", order_id=guide.order.id)
             assert guide.receipt == "7 left"
         assert (await guide.order.status()).stage == "completed"
+
+
+def test_a_tenant_in_the_key_keeps_results_apart(open_guide: Open, durable) -> None:
+    guide = open_guide("middleware.md")
+    guide.run("propagate(")
+    try:
+        guide.run("async def collect")
+        durable.serve(guide.shop)
+
+        def send(tenant: str):
+            guide.tenant.set(tenant)
+            return durable.client.using(delay=60).send(guide.collect, 17)
+
+        first, other, again = (copy_context().run(send, each) for each in ("a", "b", "a"))
+        assert first.id == again.id
+        assert [first.result(), other.result()] == ["charged 990 for a", "charged 990 for b"]
+        with pytest.raises(TerminalError, match="tenant"):
+            durable.client.send(guide.collect, 17)
+    finally:
+        del propagated[guide.tenant]
 
 
 # --- FastAPI and embedding ------------------------------------------------------------------------
