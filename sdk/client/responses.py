@@ -1,5 +1,6 @@
 """Interprets responses: which exception to raise, and whether the request may have arrived."""
 
+from collections.abc import Callable
 from urllib.parse import quote
 
 import msgspec
@@ -12,6 +13,9 @@ from perdure.sdk.steps.current_step import running_step
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure
+
+OnResponse = Callable[[WholeResponse], None]
+"""A callback that receives a successful response."""
 
 # Returned by a server that is temporarily unavailable.
 _UNAVAILABLE = (502, 503, 504)

@@ -1,7 +1,7 @@
 """Delivers sends, signals and cancellations once the caller's database transactions commit."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import Any
@@ -23,10 +23,10 @@ from perdure.django.messages import Message, post
 from perdure.django.recordings import clear_after_test
 from perdure.django.servers import ClientBackend, connect, find_backend, is_remote
 from perdure.sdk.client import redirection
+from perdure.sdk.client.responses import OnResponse
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.steps.once.django import MESSAGE_PREFIX, PendingTask, find_step_connection
-from perdure.web.buffered_response import WholeResponse
 
 # HTTP statuses worth retrying: they clear once the token is fixed or the queue has capacity.
 _TRANSIENT_CODES = (401, 403, 429)
@@ -79,7 +79,7 @@ class Delivery:
         self.message = msgspec.structs.replace(message, backend=backend.alias)
         self.id = message.id
         self.has_run = False
-        self.on_response: Callable[[WholeResponse], None] | None = None
+        self.on_response: OnResponse | None = None
         self._backend = backend
         self._arguments = arguments
         self._has_outbox = backend.has_outbox and is_remote(backend)

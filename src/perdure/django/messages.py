@@ -5,7 +5,7 @@ holds an HTTP request for the ingress, with its body already encoded by the payl
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote
@@ -26,9 +26,9 @@ from perdure.sdk.api.server_options import OPTION_HEADERS
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.deferred_sends import check_request
+from perdure.sdk.client.responses import OnResponse
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
-from perdure.web.buffered_response import WholeResponse
 
 Kind = Literal["send", "resolve", "reject", "cancel", "task"]
 _CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
@@ -157,7 +157,7 @@ def lane_of(invocation_id: str) -> str:
 
 
 async def post(
-    message: Message, client: Client, on_response: Callable[[WholeResponse], None] | None = None
+    message: Message, client: Client, on_response: OnResponse | None = None
 ) -> str | None:
     """Sends a message to the ingress, and returns the ID of its invocation."""
     if message.name is not None and "idempotency-key" in message.headers:
