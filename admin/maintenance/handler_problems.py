@@ -181,7 +181,9 @@ def _host_problems(hosts: tuple[MissingHost, ...], name: str) -> Iterator[Proble
             Severity.WARNING,
             what,
             "check the name, or start a worker on that host. If the host will not return, run: "
-            f"perdure invocations move --from {shlex.quote(host)} --to HOST",
+            f"perdure invocations move --from {shlex.quote(host)} --to HOST. To let cancelled, "
+            "expired and replaced invocations end without their host, set "
+            "invoker.missing-host-timeout",
         )
     if others := [each.host for each in hosts[_HOSTS_LISTED_MAX:]]:
         yield Problem(

@@ -75,6 +75,14 @@ class InvokerConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Pause an invocation when its journal reaches this many entries. Steps that are already "
         "running finish first. Each step, sleep or call adds two or three entries.",
     )
+    missing_host_timeout_ms: int | None = setting(
+        None,
+        optional(duration(_SECOND_MS), "never"),
+        SERVERS,
+        "How long a sticky invocation's host can be without a worker before it counts as gone. An "
+        "invocation that is cancelled, replaced or past its deadline then ends without cleanup. "
+        "Other invocations continue to wait for the host.",
+    )
     background_check: bool = setting(
         True,
         BOOLEAN,

@@ -217,6 +217,10 @@ class Workers(Protocol):
         """
         ...
 
+    def is_connected_from(self, host: str) -> bool:
+        """Returns whether any worker on ``host`` is connected, even if it takes no work."""
+        ...
+
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
         """Calls ``start`` when ``host`` may be available again. An empty name matches any host."""
         ...
@@ -264,6 +268,7 @@ class SessionPorts(msgspec.Struct, frozen=True):
     on_stuck: Callable[[InvocationId], None] = lambda _: None
     has_waiting_client: Callable[[InvocationId], bool] = lambda _: False
     installation: str = ""  # see ``ClusterMeta``
+    missing_host_timeout_ms: int | None = None
 
 
 class Session(Protocol):

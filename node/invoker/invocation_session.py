@@ -17,6 +17,7 @@ from typing import Protocol
 from perdure.core.errors import (
     AttemptError,
     PerdureError,
+    ServiceUnreachable,
 )
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.structured_logging import logger
@@ -62,6 +63,7 @@ from perdure.node.invoker.cancellation import (
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.effect_batches import batches
 from perdure.node.invoker.failure_facts import gather_facts, history_of, log_failure
+from perdure.node.invoker.gone_hosts import GoneHosts
 from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.placement import (
     NO_WORKERS,
@@ -121,6 +123,7 @@ class Scheduler(Protocol):
 
     reservations: Reservations
     known_starts: KnownStarts
+    gone_hosts: GoneHosts
 
     def on_attempt(self, attempt: AttemptStream) -> None: ...
 
@@ -352,7 +355,7 @@ class InvocationSession:
     ) -> None:
         """Makes the session wait until a suitable worker connects.
 
-        After a journal mismatch, a cancelled invocation ends instead of waiting.
+        A cancelled invocation ends instead, after a journal mismatch or if its host has gone.
 
         Args:
             row: The invocation's row.
@@ -364,9 +367,20 @@ class InvocationSession:
         if self.incompatible and failed and has_pending_cancel(store, self.id, row.progress):
             self._record_end(AttemptEnd.FAILED, end_cancelled(store, self.id, failed.failure), None)
             return
+        if row.progress.cancellation is not None and missing_host in self._scheduler.gone_hosts:
+            self._end_without_host(missing_host)
+            return
         entry = enqueue(self._end_wait)
         self.enter(AwaitingHost(entry, missing_host) if missing_host else AwaitingWorker(entry))
         self._scheduler.on_back_off(self)
+
+    def _end_without_host(self, host: str) -> None:
+        store = self.ports.store
+        error = ServiceUnreachable(
+            f"host {host} had no worker for longer than invoker.missing-host-timeout"
+        )
+        effects = end_cancelled(store, self.id, fail(error).failure)
+        self._record_end(AttemptEnd.FAILED, effects, None)
 
     def open_attempt(self, plan: AttemptPlan) -> None:
         """Sends a new attempt to the service immediately, bypassing the concurrency limits.

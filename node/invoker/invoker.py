@@ -31,6 +31,7 @@ from perdure.node.invoker.batches import visit_in_batches
 from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.invoker.fair_queue import FairQueue, SlotPool
+from perdure.node.invoker.gone_hosts import GoneHosts
 from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
@@ -119,6 +120,13 @@ class Invoker:
         self._missing = MissingHosts(ports.store.invoked, self._reopen)
         self._rules = ports.store.ruleset
         self._paused_scan = QueueScan(ports.store, self._sessions, self._visit)
+        self._gone_scan = QueueScan(ports.store, self._sessions, self._visit)
+        self.gone_hosts = GoneHosts(
+            ports.missing_host_timeout_ms,
+            ports.clock,
+            lambda: (wait.host for wait in self.missing_hosts()),
+            self._on_hosts_gone,
+        )
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
         self._passed_over: set[str] = set()  # backlogs that a retry has just overtaken
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
@@ -290,6 +298,7 @@ class Invoker:
         was_held, self._is_held = self._is_held, is_held
         if was_held and not is_held:
             self._scan_paused()
+            self._on_hosts_gone(self.gone_hosts)
         if not is_held:
             self._start_soon()
 
@@ -487,6 +496,8 @@ class Invoker:
         self._backlog.clear()
         self._missing.clear()
         self._paused_scan.stop()
+        self._gone_scan.stop()
+        self.gone_hosts.stop()
         self._retry_queue.clear()
         self._reclaimer.stop()
         self.blocking_callers.stop()
@@ -516,7 +527,10 @@ class Invoker:
         """
         self._release_slot(session)
         host, queue = missing_host(session), session.queue
-        if host and self._owners is not None and queue == queue_name(session.handler, host):
+        if not host or self._owners is None:
+            return
+        self.gone_hosts.watch(self._owners.workers)
+        if queue == queue_name(session.handler, host):
             self._missing.close(queue, self._owners.workers)
             self._backlog.drop(queue)
             self._session_slots.release(queue)
@@ -611,12 +625,21 @@ class Invoker:
         if not isinstance(row, Invoked):
             return False
         queue = self._backlog.queue_of(invocation, row)
-        needs_session = self.known_starts.is_cancelled_unstarted(invocation, row) or (
-            self._is_paused(queue) and (row.is_pausing or holds_slots(store, invocation, row))
-        )
-        if needs_session:
-            self._run(queue, invocation, row.session, row)
-        return needs_session
+        if self._is_paused(queue):
+            needs_session = row.is_pausing or holds_slots(store, invocation, row)
+        else:
+            is_cancelled = row.progress.cancellation is not None
+            needs_session = is_cancelled and row.progress.host in self.gone_hosts
+        if not (needs_session or self.known_starts.is_cancelled_unstarted(invocation, row)):
+            return False
+        self._run(queue, invocation, row.session, row)
+        return True
+
+    def _on_hosts_gone(self, hosts: Container[str]) -> None:
+        """Ends the cancelled invocations that are waiting for ``hosts``."""
+        waiting = [each for each in self._sessions.values() if missing_host(each) in hosts]
+        visit_in_batches(InvocationSession.retry_now, waiting)
+        self._gone_scan.add(each for each in self._missing.closed if split_queue(each)[1] in hosts)
 
     def _reopen(self, queue: str) -> None:
         self._backlog.reopen(queue)

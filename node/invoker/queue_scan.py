@@ -41,7 +41,12 @@ class QueueScan:
     def start(self, queues: Iterable[str]) -> None:
         """Scans ``queues`` from the front, replacing any scan in progress."""
         self.stop()
-        self._cursors, self._started = dict.fromkeys(queues, _FRONT), []
+        self._cursors, self._started = {}, []
+        self.add(queues)
+
+    def add(self, queues: Iterable[str]) -> None:
+        """Scans ``queues`` from the front, in addition to those that are being scanned."""
+        self._cursors |= dict.fromkeys(queues, _FRONT)
         self._continue_later()
 
     def stop(self) -> None:

@@ -57,6 +57,7 @@ class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
     # How often replicas compare their tables. None disables periodic comparisons.
     comparison_ms: int | None = 24 * 3600 * 1000
     journal_entries_max: int | None = None
+    missing_host_timeout_ms: int | None = None
     # If set, leaders reject commands and start no work.
     is_read_only: bool = False
     # If set, a single node keeps its data compatible with the release that wrote it.

@@ -15,6 +15,7 @@ def runtime_options(config: Config) -> RuntimeOptions:
         ),
         message_bytes_max=config.invoker.message_bytes_max,
         journal_entries_max=config.invoker.journal_entries_max,
+        missing_host_timeout_ms=config.invoker.missing_host_timeout_ms,
         is_read_only=config.read_only,
         holds_upgrade=config.hold_upgrade,
         comparison_ms=config.worker.log_verify_interval_ms,

@@ -172,6 +172,7 @@ class PartitionFactory:
             additional_headers=self._options.additional_headers,
             frame_bytes_max=self._options.message_bytes_max + FRAME_BYTES_MAX - MESSAGE_BYTES_MAX,
             long_journals=LongJournals(self._options.journal_entries_max),
+            missing_host_timeout_ms=self._options.missing_host_timeout_ms,
             tracer=ports.tracer,
             limiters=self._limiters,
             receive_budget=self._receive_budget,

@@ -168,6 +168,11 @@ class ConnectedWorkers:
         """
         return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
+    def is_connected_from(self, host: str) -> bool:
+        return any(
+            not each.is_closed for id in self._on_host(host) for each in self._connections[id]
+        )
+
     def is_any_full(self, host: str) -> bool:
         """Returns whether any worker on ``host`` has hit its limit of concurrent requests.
 

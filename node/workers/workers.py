@@ -161,6 +161,9 @@ class Workers:
     def deployments_on(self, host: str) -> set[str]:
         return self.processes.deployments_on(host) if self.processes is not None else set()
 
+    def is_connected_from(self, host: str) -> bool:
+        return self.processes is not None and self.processes.is_connected_from(host)
+
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
         if self.processes is None or not self.processes.is_any_full(host):
             return self._waiting_for_host.add(start, normalize_host(host))

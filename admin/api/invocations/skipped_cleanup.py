@@ -2,6 +2,7 @@
 
 import msgspec
 
+from perdure.core.errors import ServiceUnreachable
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.notifications import output_ending
 from perdure.engine.tables.invocations import Completed, Invocation, InvocationOutcome, saga_flag_of
@@ -32,11 +33,19 @@ def describe_missed_cancel(store: PartitionStore, id: InvocationId, row: Complet
         if entry is None or not is_command(entry.type):
             continue
         if entry.type != MessageType.OUTPUT_COMMAND:  # The server has ended the invocation.
-            return _MISSED
+            return _describe_forced_end(store, id, row)
         ending = output_ending(entry.payload)
         has_missed = ending is not None and ending.has_missed_cancel
         return f"{_MISSED}, except in any other tasks" if has_missed else ""
     return ""
+
+
+def _describe_forced_end(store: PartitionStore, id: InvocationId, row: Completed) -> str:
+    event = store.events.get(id, index_suffix(max(row.progress.event_count - 1, 0)))
+    failure = event.failure if event is not None else None
+    if row.progress.host and failure is not None and failure.error_code == ServiceUnreachable.code:
+        return f"; it couldn't finish cleaning up, because {failure.message}"
+    return _MISSED
 
 
 def _decode_report(payload: bytes) -> str:

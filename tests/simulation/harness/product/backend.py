@@ -14,6 +14,8 @@ T = TypeVar("T")
 HOST = ContextVar[str]("host")
 """In the context of an app, the host of its workers. By default, each worker has its own."""
 
+MISSING_HOST_TIMEOUT_MS = 20_000
+
 
 class Backend(Protocol):
     """A perdure installation with its workers, in virtual time.
@@ -65,6 +67,9 @@ class Backend(Protocol):
 
     async def add_worker(self, app: App) -> None:
         """Starts another worker for the current version. Only ``stop`` may follow."""
+
+    async def add_temporary_worker(self, app: App, seconds: float) -> None:
+        """Starts another worker for the current version, and stops it gracefully after a while."""
 
     def client(self, codec: PayloadCodec | None = None) -> Client:
         """Returns a client with admin access, which remains usable after faults."""

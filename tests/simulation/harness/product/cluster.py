@@ -19,6 +19,7 @@ from tests.simulation.harness.cluster.simulated_cluster import NoProgress, Simul
 from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 from tests.simulation.harness.environment.sockets import Sockets
 from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
+from tests.simulation.harness.product.backend import MISSING_HOST_TIMEOUT_MS
 from tests.simulation.harness.product.cluster_loop import ProductLoop
 from tests.simulation.harness.product.cluster_nodes import NodeProcess, ProductMachine
 from tests.simulation.harness.product.cluster_patches import simulated_environment
@@ -100,7 +101,10 @@ class Cluster:
         self._sockets = Sockets(random.Random(dice.getrandbits(64)))
         config = Config(
             cluster=ClusterConfig(members=tuple((each.name, each.host) for each in world.machines)),
-            invoker=InvokerConfig(background_check=False),  # it needs real processes
+            invoker=InvokerConfig(
+                background_check=False,  # it needs real processes
+                missing_host_timeout_ms=MISSING_HOST_TIMEOUT_MS,
+            ),
             retention=RetentionConfig(
                 journal_ms=retention_s * 1000, idempotency_ms=retention_s * 1000
             ),
@@ -191,6 +195,12 @@ class Cluster:
         self._deployed = app, self._deployed[1]
         self._workers.append(self._start_worker())
         await self._until(self._are_workers_connected, "the new worker is connected")
+
+    async def add_temporary_worker(self, app: App, seconds: float) -> None:
+        deployed = self._deployed
+        await self.add_worker(app)
+        self._deployed = deployed
+        self._loop.call_later(seconds, self._workers.pop().drain)
 
     async def stop(self) -> None:
         """Heals the cluster, and checks that the replicas of each partition are identical."""

@@ -128,6 +128,7 @@ class _Generator:
             has_pooled_objects=self._has("pooled"),
             has_reusable_workflows=self._has("reusable"),
             has_brief_journals=self._has("brief journals"),
+            late_host_leaves_at=self._dice.choice((0, 2, 5)) if self._has("host") else 0,
             awaits_expiry=self._has("expiry"),
         )
         stories = (*(self._story() for _ in range(_STORIES)), self._rare_story())
@@ -302,6 +303,20 @@ class _Generator:
         actions = s.Start(), cancel, s.Rerun(root, after=1), cancel
         return s.Story(s.Call(root, body=body, host="late"), actions)
 
+    def _stop_without_host(self) -> s.Story:
+        """Returns a story whose saga is stopped after its host may have left."""
+        dice, root = self._dice, self._token()
+        body = (s.Compensated(self._token(), (s.Sleep(9), self._work())),)
+        call = s.Call(root, dice.choice(("plain", "pooled", "object")), body, host="late")
+        after = dice.choice((7, 12, 40))
+        return dice.choice(
+            (
+                s.Story(call, (s.Start(), s.Manage("cancel", root, after=after))),
+                s.Story(replace(call, unique="replace"), (s.Start(), s.Start(after=after))),
+                s.Story(replace(call, deadline=after), (s.Start(),)),
+            )
+        )
+
     def _vary(self, story: s.Story) -> s.Story:
         """Sometimes replaces a story with one whose events need a particular order."""
         return self._pick(
@@ -310,6 +325,7 @@ class _Generator:
             (2 * self._has("pooled"), self._await_in_own_pool),
             (2, self._call_during_cleanup),
             (1, self._roll_back_writes),
+            (5 * self._has("host"), self._stop_without_host),
         )
 
     def _stop_in_queue(self) -> s.Story:

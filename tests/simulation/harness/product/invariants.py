@@ -206,6 +206,18 @@ def missing_hosts_delay_nothing(history: History) -> Verdicts:
 
 
 @invariant(
+    "With a timeout for missing hosts, a cancelled, expired or replaced invocation doesn't wait "
+    "for its host indefinitely."
+)
+def gone_hosts_release_cancelled_work(history: History) -> Verdicts:
+    for event in history.find(Kind.CONNECTED):
+        for id, record in event.detail.items():
+            sites = history.sites_by_invocation.get(id)
+            if record.cancel_reason and sites and sites[0].call.host == "late":
+                yield record.outcome is not None or "host late" not in record.reason, record
+
+
+@invariant(
     "Without faults, the server responds to every request, and never with status 500.",
     _without_faults,
 )
@@ -510,8 +522,8 @@ def retries_skip_started_steps(history: History) -> Verdicts:
 
 @invariant(
     "A saga that fails or is cancelled runs all its compensations. Only a kill, an erasure, an "
-    "interrupting rerun, a timeout or an explicit cancellation that follows another cancellation "
-    "cuts them short.",
+    "interrupting rerun, a timeout, a host that has gone or an explicit cancellation that follows "
+    "another cancellation cuts them short.",
     _after_the_end,
 )
 def compensations_finish(history: History) -> Verdicts:
@@ -523,7 +535,15 @@ def compensations_finish(history: History) -> Verdicts:
         is_cancelled_twice = explicit + history.may_be_cancelled_implicitly(site) > 1
         is_stopped = history.may_be_killed(site) or history.single(site, "interrupt")
         if not (is_cancelled_twice or is_stopped or history.may_time_out(token)):
-            yield (token, id) in ended, (token, id)
+            is_flagged = id in history.records and history.records[id].has_incomplete_saga
+            yield (
+                (token, id) in ended or (is_flagged and _may_lose_host(history, site)),
+                (token, id),
+            )
+
+
+def _may_lose_host(history: History, site: Site) -> bool:
+    return site.call.host == "late" and bool(history.setup.late_host_leaves_at)
 
 
 @invariant(
@@ -625,6 +645,7 @@ def replacements_wait_for_children(history: History) -> Verdicts:
             continue
         ends_otherwise = (
             parent.call.deadline
+            or _may_lose_host(history, parent)
             or history.requests(parent, "cancel")
             or history.may_be_cancelled_by_caller(parent)
             or history.may_be_killed(site)

@@ -40,6 +40,7 @@ from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker import step_owners
 from perdure.node.invoker.blocking_callers import BlockingCallers
+from perdure.node.invoker.gone_hosts import GoneHosts
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.placement import WorkerPlacement
 from perdure.node.invoker.retry_permits import RetryPermits
@@ -412,6 +413,15 @@ _CANCELLATION = [
         "an invocation that hasn't started ends without an attempt",
         patch.object(KnownStarts, "is_cancelled_unstarted", _returning(False)),
         _scenario(s.Call(1, body=(s.Call(2),), host="late"), s.Manage("cancel", 1, after=1)),
+    ),
+    Mutation(
+        "gone-hosts-release-cancelled-work",
+        "a host that stays missing counts as gone",
+        patch.object(GoneHosts, "watch", _nothing),
+        s.Scenario(
+            (s.Story(s.Call(1, body=(s.Sleep(9),), deadline=4, host="late"), (s.Start(),)),),
+            setup=s.Setup(late_host_leaves_at=2),
+        ),
     ),
     Mutation(
         "deadlines-are-not-early",

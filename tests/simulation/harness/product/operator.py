@@ -50,6 +50,8 @@ class Operator:
         if any(isinstance(action, s.Deploy) for action in self.tree.scenario.actions):
             # The backend chooses the first version, so only this makes the current one known.
             await self.backend.deploy(self._program.make_app(self._host), str(self._version))
+        if seconds := self._setup.late_host_leaves_at:
+            await self.backend.add_temporary_worker(self._program.make_app("late"), seconds)
         if self._setup.has_hook:
             hook = {"to": "service://Jobs/on_failure", "events": ["failed"]}
             await self.admin("PUT", "/perdure/hooks/failures", hook)

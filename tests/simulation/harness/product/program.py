@@ -598,7 +598,10 @@ class Program:
 
 def program_for(setup: s.Setup, release: Release) -> Program:
     """Returns the program of a release. Building one is slow, so programs are cached."""
-    return _build(msgspec.structs.replace(setup, has_hook=False, awaits_expiry=False), release)
+    return _build(
+        msgspec.structs.replace(setup, has_hook=False, awaits_expiry=False, late_host_leaves_at=0),
+        release,
+    )
 
 
 @cache

@@ -163,7 +163,7 @@ KEYED: tuple[Target, ...] = ("object", "workflow")
 
 Host = Literal[
     "main",  # has the usual workers
-    "late",  # has no worker until everything else has settled
+    "late",  # has no worker until everything else has settled, except perhaps at first
 ]
 
 
@@ -297,6 +297,7 @@ class Setup(Value):
     has_reusable_workflows: bool = False
     has_brief_journals: bool = False  # for objects only
     has_sync_handlers: bool = False
+    late_host_leaves_at: float = 0  # if set, that host has a worker for the first seconds
     awaits_expiry: bool = False  # the run goes on until all retention periods have ended
 
 

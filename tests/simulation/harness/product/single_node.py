@@ -19,7 +19,7 @@ from tests.simulation.harness.environment.handler_threads import simulated_handl
 from tests.simulation.harness.environment.loop import OrderedLoop
 from tests.simulation.harness.environment.replay_slices import random_replay_slices
 from tests.simulation.harness.environment.sockets import Sockets
-from tests.simulation.harness.product.backend import HOST
+from tests.simulation.harness.product.backend import HOST, MISSING_HOST_TIMEOUT_MS
 from tests.simulation.harness.product.manifests import cached_schemas, restarted
 
 from perdure import App, Client, PayloadCodec, Unreachable
@@ -146,7 +146,10 @@ class SingleNode:
         self._config = Config(
             shutdown_timeout_ms=0,
             worker=WorkerConfig(partition_count=2),
-            invoker=InvokerConfig(background_check=False),  # it needs real processes
+            invoker=InvokerConfig(
+                background_check=False,  # it needs real processes
+                missing_host_timeout_ms=MISSING_HOST_TIMEOUT_MS,
+            ),
             retention=RetentionConfig(
                 journal_ms=retention_s * 1000, idempotency_ms=retention_s * 1000
             ),
@@ -230,6 +233,16 @@ class SingleNode:
 
     async def add_worker(self, app: App) -> None:
         await self._start_worker(app, self._workers[-1].version)
+
+    async def add_temporary_worker(self, app: App, seconds: float) -> None:
+        await self.add_worker(app)
+        self._workers.insert(0, worker := self._workers.pop())
+
+        async def leave() -> None:
+            await asyncio.sleep(seconds)
+            await worker.drain()
+
+        self._draining.append(asyncio.create_task(leave()))
 
     def client(self, codec: PayloadCodec | None = None) -> Client:
         assert self._listeners, "before the node starts, a client would use the real network"
