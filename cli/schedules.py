@@ -282,12 +282,17 @@ def trigger(context: CliContext, name: str, overlap: str | None) -> None:
     help="Start the runs one at a time (queue-all) or concurrently (allow). By default, they "
     "are queued unless the schedule allows overlap.",
 )
+@click.option("--force", is_flag=True, help="Also repeat the runs that have already finished.")
 @admin_options
-def backfill(context: CliContext, name: str, start: str, to: str, overlap: str | None) -> None:
+def backfill(
+    context: CliContext, name: str, start: str, to: str, overlap: str | None, force: bool
+) -> None:
     """Start the runs that a schedule missed during a past period."""
     body: Document = {"from": start, "to": to}
     if overlap:
         body["overlap"] = overlap
+    if force:
+        body["force"] = True
     document = context.client.request("POST", path_to(_AT, name, "backfill"), body).document
     context.emit(document, lambda: _emit_runs(rows_of(document, "runs")))
 

@@ -32,7 +32,7 @@ from perdure.engine.commands.actions import (
     ScheduleChanged,
     ScheduleDue,
 )
-from perdure.engine.commands.apply_version import LIFECYCLE, TRIGGER_OPTIONS
+from perdure.engine.commands.apply_version import BACKFILLED_RUNS, LIFECYCLE, TRIGGER_OPTIONS
 from perdure.engine.commands.commands import (
     Cancel,
     Complete,
@@ -138,6 +138,8 @@ def remove_schedule(context: ApplyContext, command: RemoveSchedule) -> OperatorR
     store.schedules.delete(key)
     context.actions.append(ScheduleChanged(key))
     store.schedule_runs.clear(key)
+    if store.apply_version >= BACKFILLED_RUNS:
+        store.backfilled_runs.clear(key)
     store.sequences.put(SCHEDULE_COUNTER, (store.sequences.get(SCHEDULE_COUNTER) or 1) - 1)
     return OperatorResult.DONE
 
@@ -209,7 +211,10 @@ def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | Oper
     if row is None or row.created_lsn != command.created_lsn:
         return OperatorResult.NOT_FOUND
     runs = Runs(context, key, row)
-    accepted = tuple(runs.add(run, command.cause, command.overlap) for run in command.runs)
+    accepted = tuple(
+        runs.add(run, command.cause, command.overlap, is_forced=command.is_forced)
+        for run in command.runs
+    )
     _store(context, key, runs.row())
     return RunsAccepted(accepted)
 
@@ -386,15 +391,23 @@ class Runs:
 
     # --- Single runs ------------------------------------------------------------------------------
 
-    def add(self, run: PlannedRun, cause: int, overlap: int) -> RunStatus:
+    def add(
+        self, run: PlannedRun, cause: int, overlap: int, *, is_forced: bool = False
+    ) -> RunStatus:
         """Adds a run to the schedule, and returns the run's status.
 
         The overlap policy decides whether the run is started, queued or skipped. A run without a
-        call is recorded as failed or missed. Adding a run that was already accepted has no effect.
+        call is recorded as failed or missed. Adding a run that was already accepted has no effect,
+        unless that run has finished and ``is_forced`` is true.
         """
-        known = self._table.get(self._key, run_suffix(run.planned_ms))
+        suffix, backfilled = run_suffix(run.planned_ms), self._context.store.backfilled_runs
+        known = self._table.get(self._key, suffix)
         if known is not None and RunStatus(known.status).was_accepted:
-            return RunStatus(known.status)
+            if not is_forced or RunStatus(known.status).is_open:
+                return RunStatus(known.status)
+            self._remember_backfill(suffix, known)  # its entry is about to be overwritten
+        elif not is_forced and cause != RunCause.TRIGGER and backfilled.get(self._key, suffix):
+            return RunStatus.SKIPPED
         call, now_ms = run.call, self._context.now_ms
         self._kept += known is None
         if call is None:
@@ -560,6 +573,14 @@ class Runs:
             if surplus <= 0:
                 return
             if not RunStatus(run.status).is_open:
+                self._remember_backfill(suffix, run)
                 self._table.delete(self._key, suffix)
                 self._kept -= 1
                 surplus -= 1
+
+    def _remember_backfill(self, suffix: bytes, run: ScheduleRun) -> None:
+        """Records the time of a run that is leaving the history, if a backfill started it."""
+        store = self._context.store
+        is_backfilled = run.cause == RunCause.BACKFILL and RunStatus(run.status).was_accepted
+        if is_backfilled and store.apply_version >= BACKFILLED_RUNS:
+            store.backfilled_runs.put(self._key, suffix, 1)

@@ -307,6 +307,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.POOL_MEMBERS: _by(_pool),
     TableId.SCHEDULES: _by(_schedule),
     TableId.SCHEDULE_RUNS: _by(_schedule),
+    TableId.BACKFILLED_RUNS: _by(_schedule),
     TableId.SCHEDULE_TIMES: _by(lambda key: _schedule(key[8:])),
     TableId.STREAMS: _divide_streams,
     TableId.STREAM_ITEMS: _by_stream_number,

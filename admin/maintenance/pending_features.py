@@ -50,6 +50,8 @@ FEATURES = {
     ),
     10: (
         "continuous backup of clusters",
+        "protection against repeated backfills",
+        "forced backfills",
         "rate limits for resumed invocations",
     ),
 }

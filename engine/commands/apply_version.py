@@ -199,6 +199,8 @@ RATE_LIMITED_RESUMES = 10
 """Resuming a paused invocation, or rerunning an unfinished one, counts towards rate limits."""
 EXPLAINED_MISSING_RESULTS = 10
 """A handler that asks for an unknown invocation's result is told that it may have expired."""
+BACKFILLED_RUNS = 10
+"""A schedule remembers every run that a backfill has started, and repeats it only if forced."""
 
 
 def version_of_release(release: str) -> int:

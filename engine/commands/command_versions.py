@@ -10,6 +10,7 @@ from typing import get_args
 from perdure.engine.commands.apply_version import (
     ACCEPTED_ARGUMENTS,
     ACCOUNTED_CALLS,
+    BACKFILLED_RUNS,
     CALL_OWNERSHIP,
     COALESCING,
     COMPARES_TABLES,
@@ -100,6 +101,8 @@ _SINCE: dict[type[Command], int] = {
 
 def needed_version(command: Command) -> int:
     """Returns the minimum apply version for ``command``, given its type and field values."""
+    if type(command) is StartRuns and command.is_forced:
+        return BACKFILLED_RUNS
     if version := max(map(_version_of_call, _calls_in(command)), default=0):
         return version
     if isinstance(command, Invoke) and command.coalescing is not None:

@@ -478,6 +478,8 @@ class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
     cause: int
     # Overrides the schedule's overlap policy.
     overlap: int
+    # Repeats the runs that have already finished.
+    is_forced: bool = False
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):

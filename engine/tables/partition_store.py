@@ -153,6 +153,7 @@ class PartitionStore(Layers):
         self.schedules: Rows[Schedule] = Rows(self, TableId.SCHEDULES, Schedule)
         self.schedule_runs: Groups[ScheduleRun] = Groups(self, TableId.SCHEDULE_RUNS, ScheduleRun)
         self.schedule_times: Rows[int] = Rows(self, TableId.SCHEDULE_TIMES, int)
+        self.backfilled_runs: Groups[int] = Groups(self, TableId.BACKFILLED_RUNS, int)
         self.scrubs: Rows[Scrub] = Rows(self, TableId.SCRUBS, Scrub)
         self.ruleset = RuleTable(self)
         self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)

@@ -5,6 +5,7 @@
 | ``schedules`` | name | ``Schedule`` |
 | ``schedule_runs`` | name, planned time | ``ScheduleRun`` |
 | ``schedule_times`` | wake-up time, name | 0 |
+| ``backfilled_runs`` | name, planned time of a backfilled run that has left the history | 1 |
 
 Schedules are assigned to partitions by hashing their names. A schedule's key is its name followed
 by a zero byte. Names can't contain that byte, so no schedule's key is a prefix of another.

@@ -35,10 +35,11 @@ class RunCalls:
         self._clock = clock
         self._entropy = entropy
 
-    def make(self, name: str, row: Schedule, planned_ms: int) -> Invoke:
+    def make(self, name: str, row: Schedule, planned_ms: int, *, is_forced: bool = False) -> Invoke:
         """Returns the command that starts one run of the schedule ``name``.
 
-        ``planned_ms`` is the run's planned time. The same run always gets the same invocation ID.
+        ``planned_ms`` is the run's planned time. The same run always gets the same invocation ID,
+        unless ``is_forced`` is true, because a retained invocation would prevent the repetition.
 
         Raises:
             NotFound: The handler isn't registered.
@@ -64,7 +65,7 @@ class RunCalls:
         made = resolve(catalogue, call, source, self._clock, self._entropy)
         if made.target.kind == HandlerKind.WORKFLOW_RUN:
             return made
-        uuid = run_uuid(name, row.created_lsn, planned_ms)
+        uuid = run_uuid(name, self._entropy.bits(64) if is_forced else row.created_lsn, planned_ms)
         partition_key = partition_key_of(made.id)
         if key is None and call.flow is None and made.coalescing is None:
             partition_key = service_bucket_partition_key(service, uuid)

@@ -98,3 +98,11 @@ def test_catching_up_can_be_disabled(terminal: Terminal, admin: FakeAdminServer)
     options = ("--call", "A/b", "--every", "1h", "--catch-up-most", "0")
     terminal.type("schedules", "put", "job", *options, "--json", "--admin-url", admin.url)
     assert admin.bodies == [{"call": "A/b", "every": ["1h"], "zone": "UTC", "catch_up_most": 0}]
+
+
+def test_backfill_is_forced_on_request(terminal: Terminal, admin: FakeAdminServer) -> None:
+    admin.documents["POST", "/perdure/schedules/job/backfill"] = (200, {"runs": []})
+    words = ("schedules", "backfill", "job", "--from", "2026-01-01", "--to", "2026-01-02")
+    for options in ((), ("--force",)):
+        terminal.type(*words, *options, "--admin-url", admin.url)
+    assert [body.get("force") for body in admin.bodies] == [None, True]

@@ -1,10 +1,11 @@
 """An engine harness with a schedule, for which the test acts as the leader."""
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 from tests.engine.engine_harness import EngineHarness
-from tests.engine.entries import SERVICE
+from tests.engine.entries import SERVICE, output
 
 from perdure.core.ids import InvocationId
+from perdure.core.limits import SCHEDULE_RUNS_KEPT, SCHEDULE_RUNS_TRIM_COUNT
 from perdure.engine.commands.apply_version import VERSIONS
 from perdure.engine.commands.commands import (
     Invoke,
@@ -96,6 +97,20 @@ class Scheduled(EngineHarness):
         lsn, overlap = self.schedule.created_lsn, self.schedule.definition.overlap
         self.propose(StartRuns(NAME, lsn, runs, RunCause.TRIGGER, overlap), self.home)
         self.deliver_messages()
+
+    def backfill(self, *numbers: int, is_forced: bool = False) -> list[str]:
+        """Backfills runs one at a time, and returns their statuses."""
+        runs, lsn = tuple(map(self.run, numbers)), self.schedule.created_lsn
+        command = StartRuns(NAME, lsn, runs, RunCause.BACKFILL, Overlap.QUEUE_ALL, is_forced)
+        (statuses,) = astuple(self.propose(command, self.home))
+        self.deliver_messages()
+        return [status.name.lower() for status in statuses]
+
+    def outgrow_history(self) -> None:
+        """Completes so many later runs that the earlier ones leave the history."""
+        for number in range(1000, 1000 + SCHEDULE_RUNS_KEPT + SCHEDULE_RUNS_TRIM_COUNT):
+            self.plan(number)
+            self.end(self.id(number), output(b""))
 
     def statuses(self) -> str:
         """Returns the statuses of all runs in order."""

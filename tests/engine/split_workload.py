@@ -201,6 +201,9 @@ class Program:
         assert row is not None
         runs = (PlannedRun(harness.now_ms, self._call(self._id())),)
         self._propose(home, StartRuns(name, row.created_lsn, runs, RunCause.TRIGGER, Overlap.SKIP))
+        failed = name, row.created_lsn, (PlannedRun(1, None, "it can't start"),), RunCause.BACKFILL
+        for is_forced in (False, True):  # repeating a run records it in `backfilled_runs`
+            self._propose(home, StartRuns(*failed, Overlap.SKIP, is_forced))
 
     def _stream(self) -> None:
         source, fork = self._name(), self._name()

@@ -3,12 +3,14 @@
 These tests are separate because those of ``test_schedules`` are also run with the latest version.
 """
 
+import pytest
 from tests.engine.entries import output
-from tests.engine.schedule_harness import Scheduled, replacing
+from tests.engine.schedule_harness import KEY, NAME, Scheduled, replacing
 
-from perdure.engine.commands.apply_version import LIFECYCLE, TRIGGER_OPTIONS
-from perdure.engine.commands.commands import Kill
-from perdure.engine.tables.schedules import Overlap
+from perdure.engine.commands.apply_version import BACKFILLED_RUNS, LIFECYCLE, TRIGGER_OPTIONS
+from perdure.engine.commands.command_versions import needed_version
+from perdure.engine.commands.commands import Kill, RemoveSchedule, StartRuns
+from perdure.engine.tables.schedules import Overlap, RunCause
 
 
 def test_deadline_of_a_queued_run_counts_from_its_planning() -> None:
@@ -34,3 +36,38 @@ def test_killed_run_has_failed() -> None:
     harness.plan(1)
     harness.operate(Kill, harness.id(1))
     assert harness.statuses() == "failed"
+
+
+@pytest.mark.parametrize(
+    ("version", "status"), [(BACKFILLED_RUNS - 1, "running"), (BACKFILLED_RUNS, "skipped")]
+)
+def test_backfilled_run_outlives_the_history(version: int, status: str) -> None:
+    harness = Scheduled(Overlap.SKIP, apply_version=version)
+    harness.backfill(1)
+    harness.end(harness.id(1), output(b""))
+    harness.outgrow_history()
+    assert harness.backfill(1) == [status]
+    harness.propose(RemoveSchedule(NAME, False), harness.home)
+    assert harness.home.store.backfilled_runs.is_empty(KEY)
+
+
+def test_backfilled_run_that_never_started_can_be_backfilled_again() -> None:
+    harness = Scheduled(Overlap.KILL, apply_version=BACKFILLED_RUNS)
+    harness.backfill(1, 2)
+    harness.plan(3)
+    harness.end(harness.id(3), output(b""))
+    assert harness.statuses() == "canceled skipped succeeded"
+    harness.outgrow_history()
+    assert harness.backfill(1, 2) == ["skipped", "running"]
+
+
+def test_forced_backfill_repeats_only_finished_runs() -> None:
+    harness = Scheduled(Overlap.KILL, apply_version=BACKFILLED_RUNS)
+    harness.backfill(1, 2)
+    harness.end(harness.id(1), output(b""))
+    assert harness.backfill(1, 2, is_forced=True) == ["queued", "running"]
+    harness.plan(3)
+    assert harness.statuses() == "skipped canceled running"
+    assert harness.backfill(1) == ["skipped"], "the first run still counts"
+    forced = StartRuns(NAME, 1, (harness.run(1),), RunCause.BACKFILL, Overlap.ALLOW, True)
+    assert needed_version(forced) == BACKFILLED_RUNS

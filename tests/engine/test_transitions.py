@@ -11,7 +11,7 @@ from perdure.engine.tables.table_rows import TableId
 NOT_OF_INVOCATIONS = {
     *(TableId.META, TableId.INVOKED, TableId.OUTBOX, TableId.SEQUENCES),
     *(TableId.BOOK, TableId.SCRUBS, TableId.SOURCES, TableId.PARKED),
-    *(TableId.SCHEDULES, TableId.SCHEDULE_RUNS, TableId.SCHEDULE_TIMES),
+    *(TableId.SCHEDULES, TableId.SCHEDULE_RUNS, TableId.SCHEDULE_TIMES, TableId.BACKFILLED_RUNS),
 }
 
 

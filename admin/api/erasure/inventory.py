@@ -95,6 +95,7 @@ TABLES: dict[TableId, Treatment] = {
     TableId.SCHEDULES: Searched(searches.find_schedules),
     TableId.SCHEDULE_RUNS: Erased("deleted with its schedule, which is reported"),
     TableId.SCHEDULE_TIMES: Erased("deleted with its schedule, which is reported"),
+    TableId.BACKFILLED_RUNS: Erased("deleted with its schedule, which is reported"),
     TableId.STREAMS: Searched(searches.find_streams),
     TableId.STREAM_ITEMS: _WITH_STREAM,
     TableId.STREAM_WRITERS: _WITH_STREAM,

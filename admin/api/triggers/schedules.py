@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from typing import Any, Literal, cast
 
@@ -28,6 +29,7 @@ from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
 from perdure.core.limits import SCHEDULE_BACKFILL_MAX, SCHEDULE_BYTES_PER_RECORD, SCHEDULE_RUNS_KEPT
 from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import BACKFILLED_RUNS
 from perdure.engine.commands.commands import (
     PauseSchedule,
     PlannedRun,
@@ -41,6 +43,7 @@ from perdure.engine.tables.schedules import (
     Definition,
     Overlap,
     RunCause,
+    RunStatus,
     Schedule,
     Times,
     run_suffix,
@@ -124,11 +127,13 @@ class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
 
     The runs execute one at a time if `overlap` is `queue-all`, and concurrently if it is `allow`.
     The default is `allow` if that is the schedule's own policy, and `queue-all` otherwise.
+    Times that have already run are repeated only if `force` is true.
     """
 
     start: str
     to: str
     overlap: Literal["queue-all", "allow"] | None = None
+    force: bool = False
 
 
 class Runs(msgspec.Struct):
@@ -345,7 +350,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     # Runs are keyed by their planned time, so find a millisecond that isn't taken.
     while runs.get(schedule_key(name), run_suffix(planned_ms)) is not None:
         planned_ms += 1
-    return await _start(context, name, row, [planned_ms], (RunCause.TRIGGER, overlap))
+    return await _start(context, name, row, [planned_ms], (RunCause.TRIGGER, overlap, False))
 
 
 @ROUTES.add(
@@ -362,6 +367,8 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
     name, row = _find(context, request, Permission.ACT)
     _check(request, Permission.CALL, row.definition)
     body, times = request.json(BackfillRequest), row.definition.times
+    if body.force:
+        context.gateway.check_version(BACKFILLED_RUNS, "forced backfills")
     planned: list[int] = []
     try:
         zone, timetable = find_zone(times.zone), read_times(times)
@@ -380,49 +387,59 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
     own = Overlap(row.definition.overlap)
     overlap = Overlap.ALLOW if own is Overlap.ALLOW else Overlap.QUEUE_ALL
     overlap = OVERLAPS[body.overlap] if body.overlap else overlap
-    skipped = _skip_forgotten(context, name, row, planned)
+    skipped = {} if body.force else _skip_forgotten(context, name, row, planned)
     planned = [each for each in planned if each not in skipped]
-    started = await _start(context, name, row, planned, (RunCause.BACKFILL, overlap))
+    started = await _start(context, name, row, planned, (RunCause.BACKFILL, overlap, body.force))
     return Runs(sorted([*skipped.values(), *started.runs], key=lambda run: run.planned_at))
 
 
 def _skip_forgotten(
     context: Context, name: str, row: Schedule, planned: list[int]
 ) -> dict[int, Run]:
-    """Returns a skipped run for each time that a backfill might otherwise repeat.
+    """Returns a skipped run for each time that has left the history, but has or may have run.
 
-    The engine recognizes a repeated run by its entry in the history or by its retained invocation.
-    Once both are gone, a run that succeeded looks the same as one that an overlap prevented.
+    The times of backfilled runs are stored. The engine recognizes a planned run only by its entry
+    in the history or by its retained invocation. Once both are gone, a run that succeeded looks the
+    same as one that an overlap prevented.
     """
-    if not planned or row.run_count < SCHEDULE_RUNS_KEPT:
+    if not planned:
         return {}
-    history = context.gateway.store(key_partition_key(name)).schedule_runs
+    store, key = context.gateway.store(key_partition_key(name)), schedule_key(name)
     retention_ms = _changes(context).calls.make(name, row, planned[0]).completion_retention_ms
-    reason = "it may have run already: to force it, backfill a copy whose `until` is in the past"
-    return {
-        each: Run(planned_at=format_time(each), status="skipped", cause="backfill", reason=reason)
-        for each in planned
-        if each + retention_ms <= context.clock.now_ms()
-        and may_have_run(row, each)
-        and history.get(schedule_key(name), run_suffix(each)) is None
-    }
+    expired_ms = context.clock.now_ms() - retention_ms
+    skipped: dict[int, Run] = {}
+    for each in planned:
+        entry = store.schedule_runs.get(key, run_suffix(each))
+        if entry is not None and RunStatus(entry.status).was_accepted:
+            continue
+        is_forgotten = entry is None and row.run_count >= SCHEDULE_RUNS_KEPT
+        if store.backfilled_runs.get(key, run_suffix(each)):
+            reason = "an earlier backfill ran it: use `force` to repeat it"
+        elif is_forgotten and each <= expired_ms and may_have_run(row, each):
+            reason = "it may have run already: use `force` to run it anyway"
+        else:
+            continue
+        skipped[each] = Run(
+            planned_at=format_time(each), status="skipped", cause="backfill", reason=reason
+        )
+    return skipped
 
 
 async def _start(
-    context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int]
+    context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int, bool]
 ) -> Runs:
     """Requests a run of the schedule for each time in ``planned``, and returns their statuses.
 
-    ``how`` is ``(cause, overlap policy)``. Depending on the policy, a run may be queued or skipped.
-    A large backfill is split into several commands, so that each fits in a log record.
+    ``how`` is ``(cause, overlap policy, is_forced)``. Depending on the policy, a run may be queued
+    or skipped. A large backfill is split into several commands, so that each fits in a log record.
     """
     store = context.gateway.store(key_partition_key(name))
-    calls = _changes(context).calls
+    make_call = partial(_changes(context).calls.make, name, row, is_forced=how[2])
     size = len(row.definition.input) + 1024
     step = max(SCHEDULE_BYTES_PER_RECORD // size, 1)
     for start in range(0, len(planned), step):
         runs = tuple(
-            PlannedRun(each, calls.make(name, row, each)) for each in planned[start : start + step]
+            PlannedRun(each, make_call(each)) for each in planned[start : start + step]
         )
         await _propose(context, name, StartRuns(name, row.created_lsn, runs, *how))
     key = schedule_key(name)

@@ -149,6 +149,28 @@ def test_backfill_does_not_repeat_a_forgotten_run(
     assert "invocation_id" in missed
 
 
+def test_backfill_repeats_an_earlier_one_only_if_forced(
+    server: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def backfill(first: int, last: int, **options: bool) -> list[dict[str, Any]]:
+        days = {"from": f"2026-01-0{first}", "to": f"2026-01-0{last}", **options}
+        response = server.admin("POST", path("bills", "/backfill"), days)
+        wait_for(lambda: server.admin("GET", path("bills")).json()["running"], lambda n: n == 0)
+        return list(response.json()["runs"])
+
+    monkeypatch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_KEPT", 2)
+    monkeypatch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_TRIM_COUNT", 1)
+    put(server, "bills", cron="@daily")
+    earlier = backfill(1, 3) + backfill(4, 4)
+    forgotten, *remembered = backfill(1, 4)
+    assert forgotten["status"] == "skipped" and "an earlier backfill" in forgotten["reason"]
+    assert [run["status"] for run in remembered] == ["succeeded"] * 3
+    monkeypatch.undo()
+    forced = backfill(1, 4, force=True)
+    assert len({run["invocation_id"] for run in earlier + forced}) == 8
+    assert [run["status"] for run in runs(server, "bills")[-4:]] == ["succeeded"] * 4
+
+
 def test_workflow_has_a_key_for_each_run(server: RunningNode) -> None:
     call = "Flow/{planned-at}/run"
     put(server, "flows", call=call, input=None, cron="0 2 * * *", overlap="allow")

@@ -482,7 +482,7 @@ def test_table_numbers_are_stable() -> None:
     later |= {"pool_tickets": 25, "pool_members": 26}
     later |= {"labels": 47, "unique": 49, "scrubs": 50}
     later |= {"streams": 32, "stream_items": 33, "stream_writers": 34}
-    later |= {"schedules": 28, "schedule_runs": 29, "schedule_times": 30}
+    later |= {"schedules": 28, "schedule_runs": 29, "schedule_times": 30, "backfilled_runs": 31}
     later |= {"sources": 36, "parked": 37}
     later |= {"invoked_order": 38, "invoked_counts": 39}
     later |= {"gathering": 40, "gathered": 41, "joined": 42, "calls": 57}

@@ -586,3 +586,7 @@ def test_backfill_reports_skipped_runs(visitor: Visitor) -> None:
     dialog.get_by_label("To", exact=True).fill("2026-01-06")
     dialog.get_by_role("button", name="Run").click()
     assert run["reason"] in dialog.get_by_role("alert").inner_text()
+    dialog.get_by_label("Force").check()
+    with page.expect_request("**/backfill") as forced:
+        dialog.get_by_role("button", name="Run").click()
+    assert forced.value.post_data_json["force"] is True

@@ -88,8 +88,9 @@ function Run({ of }) {
 function Backfill({ target, onClose, onDone }) {
   const [from, setFrom] = useState("");
   const [to, setTo] = useState("");
+  const [force, setForce] = useState(false);
   async function act() {
-    const { runs } = await send("POST", `${target}/backfill`, { from, to });
+    const { runs } = await send("POST", `${target}/backfill`, force ? { from, to, force } : { from, to });
     onDone();
     const skipped = runs.filter((/** @type {any} */ run) => run.status === "skipped");
     if (skipped.length > 0) throw new Error(`Skipped ${skipped.length} of ${runs.length} runs, starting with ${skipped[0].planned_at} (${skipped[0].reason}).`);
@@ -97,5 +98,6 @@ function Backfill({ target, onClose, onDone }) {
   return html`<${FormDialog} title="Backfill" button="Run" onSubmit=${act} onClose=${onClose}>
     <p class="muted">The runs that were missed in this date range will start now, one after another.</p>
     <div class="options"><${Field} title="From" type="date" required value=${from} set=${setFrom} /><${Field} title="To" type="date" required value=${to} set=${setTo} /></div>
+    <label class="check"><input type="checkbox" checked=${force} onChange=${(/** @type {any} */ event) => setForce(event.target.checked)} />Force: also repeat the runs that have already finished</label>
   <//>`;
 }

@@ -26,7 +26,7 @@ _EXPIRY_PERIODS_MAX = 3  # some keys are checked only once in each retention per
 # Objects, promises of workflows that never ran, configuration and bookkeeping don't expire.
 _PERMANENT_TABLES = frozenset(
     {"STATE", "PROMISES", "NAMES", "SCHEDULES", "SCHEDULE_RUNS", "SCHEDULE_TIMES", "BOOK"}
-    | {"META", "SEQUENCES", "SCRUBS"}
+    | {"BACKFILLED_RUNS", "META", "SEQUENCES", "SCRUBS"}
 )
 
 
