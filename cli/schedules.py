@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.call_input import TOO_DEEP, check_input, fetch_handlers
@@ -25,8 +26,10 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import Columns, emit_facts, emit_table, print_message, print_warning
 from perdure.core.text_files import explain_unreadable, read_text
+from perdure.core.timestamps import has_naive_time
 from perdure.node.schedules.fields import OVERLAPS
 from perdure.node.schedules.zones import find_zone
+from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 
 _AT = "/perdure/schedules"
 _PAGE = 200
@@ -220,6 +223,8 @@ def put(
         document["from"] = start
     if body is not None:
         document["input"] = _json(body)
+    if click.get_current_context().get_parameter_source("zone") is ParameterSource.DEFAULT:
+        _warn_of_naive_times({name: {key: document[key] for key in document if key != "zone"}})
     _check_inputs(context, [document])
     changed = context.client.request("PUT", path_to(_AT, name), document).document
 
@@ -313,7 +318,11 @@ def remove(context: CliContext, name: str) -> None:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     shell_complete=complete_file,
 )
-@click.option("--prune", is_flag=True, help="Remove schedules that are not in the file.")
+@click.option(
+    "--prune",
+    is_flag=True,
+    help="Remove schedules that are not in the file, unless a client or a handler created them.",
+)
 @click.option("--dry-run", is_flag=True, help="Show what would change without changing it.")
 @admin_options
 def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
@@ -323,9 +332,14 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     affected.
     """
     wanted = _read_schedules(file, is_pruning=prune)
+    _warn_of_naive_times(wanted)
     _check_inputs(context, wanted.values())
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
-    unlisted = [row for row in known if row["name"] not in wanted]
+    from_clients = {str(row["name"]) for row in known if row.get("is_from_client")}
+    for name in from_clients & wanted.keys():  # the file takes these over
+        if isinstance(headers := wanted[name].setdefault("headers", {}), dict):
+            headers[FROM_CLIENT_HEADER] = "false"
+    unlisted = [row for row in known if row["name"] not in wanted and not row.get("is_from_client")]
     surplus = [str(row["name"]) for row in unlisted] if prune else []
     # Validate every schedule with a dry run first, so that an error in the file changes nothing.
     changes = {
@@ -348,8 +362,20 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     if not prune:
         created = [wanted[name] for name, change in rows if change == "created"]
         _warn_of_renames(created, unlisted)
+    elif spared := from_clients - wanted.keys():
+        print_message(f"Schedules that clients or handlers created were kept: {len(spared)}.")
     if dry_run:
         print_message("Nothing was changed.")
+
+
+def _warn_of_naive_times(definitions: dict[str, Document]) -> None:
+    names = [name for name, fields in definitions.items() if has_naive_time(fields)]
+    if names:
+        others = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+        print_warning(
+            f"{names[0]!r}{others} has a time without an offset, which is read as UTC. Add an "
+            "offset, or set the zone"
+        )
 
 
 def _warn_of_renames(created: list[Document], unlisted: list[Document]) -> None:

@@ -1,5 +1,7 @@
 """Formats and parses RFC 3339 timestamps."""
 
+import re
+from collections.abc import Mapping
 from datetime import UTC, datetime
 
 _TIME_MS_MAX = 253_402_300_799_999
@@ -7,6 +9,7 @@ _TIME_MS_MAX = 253_402_300_799_999
 
 Later times, which a very long retention period can produce, are clamped to it.
 """
+_NAIVE_TIME = re.compile(r"\d{4}-?\d\d-?\d\d[Tt ]\d[\d:.,]*\s*(/|$)")  # may start an interval
 
 
 def format_time(time_ms: int) -> str:
@@ -29,3 +32,10 @@ def parse_time(text: str) -> int:
     if moment.tzinfo is None:
         raise ValueError("the time has no time zone")
     return round(moment.timestamp() * 1000)
+
+
+def has_naive_time(schedule: Mapping[str, object]) -> bool:
+    """Returns whether a schedule's JSON fields have a time with neither a zone nor an offset."""
+    values = [schedule.get(name) for name in ("at", "every", "from", "until")]
+    texts = [text for value in values for text in (value if isinstance(value, list) else [value])]
+    return "zone" not in schedule and any(_NAIVE_TIME.search(str(text)) for text in texts)

@@ -20,6 +20,7 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.schedules import Definition, Schedule
 from perdure.node.registry.calls import HandlerCall, parse_handler_path, resolve
 from perdure.node.registry.catalogue import Catalogue
+from perdure.node.schedules.fields import call_headers
 
 SCHEDULE_HEADER = "x-perdure-schedule"
 PLANNED_HEADER = "x-perdure-planned-at"
@@ -54,7 +55,7 @@ class RunCalls:
             key=key,
             input=row.definition.input,
             headers=(
-                *row.definition.headers,
+                *call_headers(row.definition),
                 (SCHEDULE_HEADER, name),
                 (PLANNED_HEADER, planned_at),
             ),

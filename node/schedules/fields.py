@@ -20,6 +20,7 @@ from perdure.engine.pools.scopes import ScopeError, parse_flow
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.schedules import Definition, Overlap, Times
 from perdure.node.schedules.occurrences import read_times
+from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 
 OverlapName = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 OVERLAPS: dict[OverlapName, Overlap] = {
@@ -128,7 +129,7 @@ def read_input(fields: ScheduleFields) -> bytes:
 
 def fields_of(definition: Definition) -> ScheduleFields:
     """Converts a definition back to user-facing fields."""
-    times, headers = definition.times, dict(definition.headers)
+    times, headers = definition.times, dict(call_headers(definition))
     content: msgspec.Raw | UnsetType = UNSET
     if definition.input:
         is_json = _JSON in headers.get("content-type", _JSON)
@@ -162,6 +163,23 @@ def fields_of(definition: Definition) -> ScheduleFields:
         if getattr(fields, name) == getattr(_DEFAULTS, name)
     }
     return msgspec.structs.replace(fields, **equal)
+
+
+def call_headers(definition: Definition) -> list[tuple[str, str]]:
+    """Returns the headers that the user has given to a schedule's calls."""
+    return [header for header in definition.headers if header[0] != FROM_CLIENT_HEADER]
+
+
+def is_from_client(definition: Definition) -> bool:
+    """Returns whether a client or a handler has created a schedule."""
+    return (FROM_CLIENT_HEADER, "true") in definition.headers
+
+
+def with_origin(definition: Definition, *, is_from_client: bool) -> Definition:
+    """Returns a definition that records whether a client or a handler has created the schedule."""
+    mark = [(FROM_CLIENT_HEADER, "true")] if is_from_client else []
+    headers = tuple(sorted(call_headers(definition) + mark))
+    return msgspec.structs.replace(definition, headers=headers)
 
 
 def check_name(name: str) -> str:

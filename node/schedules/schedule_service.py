@@ -20,7 +20,8 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.core.timestamps import format_time
+from perdure.core.structured_logging import logger
+from perdure.core.timestamps import format_time, has_naive_time
 from perdure.engine.commands.commands import (
     Invoke,
     PauseSchedule,
@@ -47,13 +48,19 @@ from perdure.node.schedules.fields import (
     OVERLAPS,
     OverlapName,
     ScheduleFields,
+    Texts,
     check_name,
     fields_of,
     read_definition,
+    with_origin,
 )
+
+log = logger("schedules")
 
 SERVICE = "perdure.Schedules"
 _PAUSED = f"{PAUSED_BY}a handler"
+# The registered handlers whose schedules have been reported for a naive time.
+_reported = set[tuple[str, str]]()
 
 T = TypeVar("T")
 Verb = Callable[[ScheduleChanges, Call], Awaitable[object]]
@@ -91,6 +98,16 @@ class TriggeredRun(msgspec.Struct, omit_defaults=True):
     reason: str | None = None
 
 
+class _GivenTimes(msgspec.Struct, omit_defaults=True):
+    """The fields of ``put`` that concern time zones. Here, ``zone`` has no default."""
+
+    at: Texts = ""
+    every: Texts = ""
+    start: str = msgspec.field(name="from", default="")
+    until: str = ""
+    zone: str | None = None
+
+
 class ScheduleService:
     """Implements the handlers of ``perdure.Schedules``. The node's partitions must be open."""
 
@@ -122,11 +139,23 @@ class ScheduleService:
 
     async def _put(self, changes: ScheduleChanges, call: Call) -> Plan:
         """Creates a schedule, or replaces its definition."""
-        definition = read_definition(_decode(call, ScheduleFields))
+        definition = with_origin(
+            read_definition(_decode(call, ScheduleFields)), is_from_client=True
+        )
         changes.check_callable(definition)
         upcoming = next_times(definition.times, changes.clock.now_ms(), 1)
         await changes.propose(call.key, PutSchedule(call.key, definition))
+        self._warn_of_naive_time(call, definition.call)
         return Plan(format_time(upcoming[0]) if upcoming else None)
+
+    def _warn_of_naive_time(self, call: Call, target: str) -> None:
+        """Warns once for each target handler, because each customer may have a schedule."""
+        service, *_, handler = target.split("/")
+        fields = msgspec.to_builtins(_decode(call, _GivenTimes))
+        if has_naive_time(fields) and (service, handler) not in _reported:
+            _reported.add((service, handler))
+            reason = "a time has no offset and the schedule has no `zone`, so it is read as UTC"
+            log.warning("schedule.zone.missing", schedule=call.key, reason=reason)
 
     async def _remove(self, changes: ScheduleChanges, call: Call) -> None:
         """Removes a schedule, if there is one."""

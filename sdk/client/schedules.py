@@ -7,10 +7,12 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from perdure.proto.input_values import HEADER, make_header
+from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.encoded_inputs import encode_input
 from perdure.sdk.api.handlers import BoundHandler, Handler
 from perdure.sdk.api.schedule_shorthands import to_schedule
+from perdure.sdk.api.schedule_zones import warn_of_missing_zone
 from perdure.sdk.api.schedules import Schedule, schedule_text
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.options import Duration
@@ -74,6 +76,7 @@ class Schedules:
         """Creates a schedule, or replaces the one with this name. A paused schedule stays paused.
 
         Every run receives the context variables that are propagated from this call.
+        ``perdure schedules apply --prune`` doesn't remove the schedule.
 
         Args:
             name: The name of the schedule.
@@ -147,9 +150,10 @@ class Schedules:
                 'create(name, schedule, Stock("tea").reserve, 2)'
             )
         fields = msgspec.json.decode(schedule_text(schedule))
+        warn_of_missing_zone(schedule, f"{handler.service_name}/{handler.name}")
         key_part = "" if key is None else "/" + quote(key, safe="{}")
         fields["call"] = f"{handler.service_name}{key_part}/{handler.name}"
-        fields["headers"] = add_context({}, is_limited=True)
+        fields["headers"] = {**add_context({}, is_limited=True), FROM_CLIENT_HEADER: "true"}
         if content := handler.signature.encode(args, kwargs):
             fields["input"], headers = _embed_input(handler, content, self._client.payloads)
             fields["headers"] |= headers

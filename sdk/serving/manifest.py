@@ -147,7 +147,10 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     if defaults := find_defaults(handler):
         found[DEFAULTS_METADATA] = msgspec.json.encode(defaults).decode()
     if handler.options.schedule is not None:  # its input is data, not a template
+        from perdure.sdk.api.schedule_zones import warn_of_missing_zone  # rarely needed
+
         found[schedules.METADATA] = schedules.schedule_text(handler.options.schedule)
+        warn_of_missing_zone(handler.options.schedule, f"{handler.service_name}/{handler.name}")
     return found
 
 

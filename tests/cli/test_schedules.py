@@ -8,6 +8,15 @@ from tests.admin.api.running_node import RunningNode
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Done, Terminal
 
+from perdure import Service, SyncClient
+
+probe = Service("Probe", elsewhere=True)
+
+
+@probe.handler
+async def echo(text: str) -> str: ...
+
+
 FILE = """
 [nightly]
 call = "Probe/echo"
@@ -106,3 +115,42 @@ def test_backfill_is_forced_on_request(terminal: Terminal, admin: FakeAdminServe
     for options in ((), ("--force",)):
         terminal.type(*words, *options, "--admin-url", admin.url)
     assert [body.get("force") for body in admin.bodies] == [None, True]
+
+
+@pytest.mark.slow
+def test_pruning_keeps_what_clients_created(
+    terminal: Terminal, node: RunningNode, tmp_path: Path
+) -> None:
+    def type_(*words: str) -> Done:
+        done = terminal.type("schedules", *words, "--admin-url", node.admin_url)
+        assert done.code == 0, done
+        return done
+
+    def prune(text: str) -> list[str]:
+        (file := tmp_path / "schedules.toml").write_text(text)
+        type_("apply", str(file), "--prune")
+        return [row["name"] for row in type_("list", "--json").json["schedules"]]
+
+    with SyncClient(admin_url=node.admin_url) as client:
+        for name in ("acme", "nightly"):
+            client.schedules.create(name, "@yearly", echo, "hi")
+    for name in ("acme", "manual"):
+        type_("put", name, "--call", "Probe/echo", "--input", '"hi"', "--cron", "@monthly")
+    assert prune("# nothing") == ["acme", "nightly"]
+    assert prune(FILE) == ["acme", "launch/2090", "nightly"]
+    assert prune("# nothing") == ["acme"]
+    type_("remove", "acme", "--yes")
+
+
+def test_naive_time_without_a_zone_is_reported(
+    terminal: Terminal, admin: FakeAdminServer, tmp_path: Path
+) -> None:
+    admin.documents["PUT", "/perdure/schedules/job"] = (200, {"change": "created"})
+    admin.documents["GET", "/perdure/schedules"] = (200, {"schedules": []})
+    (file := tmp_path / "job.toml").write_text('[job]\ncall = "A/b"\nat = 2090-01-01T09:00:00')
+    put = ("put", "job", "--call", "A/b", "--at", "2090-01-01T09:00")
+    errors = [
+        terminal.type("schedules", *words, "--admin-url", admin.url).err
+        for words in (("apply", str(file)), put, (*put, "--zone", "UTC"))
+    ]
+    assert ["read as UTC" in text for text in errors] == [True, True, False]

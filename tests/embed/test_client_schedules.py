@@ -2,7 +2,7 @@
 
 import asyncio
 from contextvars import ContextVar
-from datetime import timedelta
+from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 
 import pytest
@@ -18,6 +18,7 @@ from perdure import (
     TerminalError,
     Workflow,
     handler,
+    invocation,
     propagate,
 )
 from perdure.sdk.runtime.propagation import propagated
@@ -39,6 +40,11 @@ async def upload(content: bytes) -> bytes:
 @billing.handler(gather=Gather(within=1))
 async def total(amounts: list[int]) -> int:
     return sum(amounts)
+
+
+@billing.handler
+async def list_headers() -> list[str]:
+    return [*invocation().headers]
 
 
 class Payroll(Workflow, name="ScheduledPayroll"):
@@ -115,3 +121,36 @@ def test_list_follows_pages(monkeypatch):
 def test_invalid_schedule_is_refused(durable, name, schedule, content, fact):
     with pytest.raises((TypeError, ValueError, TerminalError), match=fact):
         durable.client.schedules.create(name, schedule, upload, content)
+
+
+@pytest.mark.parametrize(
+    ("schedule", "count"),
+    [
+        (Schedule(at=datetime(2090, 6, 1, 9)), 1),
+        (Schedule(at=["2090-06-01T09:00:00Z", "2090-06-02 09:00"]), 1),
+        (Schedule(every="R5/2090-06-01T09:00:00/PT1H"), 1),
+        (Schedule(every=60, start=datetime(2090, 6, 1, 9)), 1),
+        (Schedule(at=datetime(2090, 6, 1, 9), zone="UTC"), 0),
+        (Schedule(at=datetime(2090, 6, 1, 9, tzinfo=timezone(timedelta(hours=-5)))), 0),
+        (Schedule(every=60, until="2090-06-01"), 0),
+    ],
+)
+def test_naive_time_without_a_zone_is_logged_once(schedule, count, caplog, monkeypatch):
+    monkeypatch.setattr("perdure.sdk.mistakes.reported", set())
+
+    async def test():
+        async with Embedded(None, billing) as client:
+            for name in ("a", "b"):
+                await client.schedules.create(name, schedule, upload, b"")
+
+    asyncio.run(test())
+    assert caplog.text.count("ScheduledBilling/upload has") == count
+
+
+def test_origin_is_recorded_but_hidden_from_calls(durable):
+    durable.client.schedules.create("mine", "1h", list_headers)
+    durable.advance(hours=1)
+    (run,) = durable.client.list()
+    assert not [name for name in run.result() if "client" in name]
+    schedule = admin(durable, "GET", "/perdure/schedules/mine")
+    assert schedule["is_from_client"] and "headers" not in schedule["definition"]

@@ -17,7 +17,7 @@ from perdure.node.schedules.description import (
     plan_text,
     status_of,
 )
-from perdure.node.schedules.fields import ScheduleFields, fields_of
+from perdure.node.schedules.fields import ScheduleFields, fields_of, is_from_client
 
 
 class Run(msgspec.Struct, kw_only=True):
@@ -35,7 +35,8 @@ class Run(msgspec.Struct, kw_only=True):
 class ScheduleSummary(msgspec.Struct, kw_only=True):
     """A schedule and its progress. A schedule is done when it has no upcoming runs.
 
-    `plan` summarizes its timing, and `runs` lists its recent runs, newest first.
+    `plan` summarizes its timing, and `runs` lists its recent runs, newest first. `is_from_client`
+    is true if an application created it, with a client or from a handler.
     """
 
     name: str
@@ -43,6 +44,7 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
     plan: str
     status: Status
     is_from_code: bool
+    is_from_client: Given[bool] = UNSET
     running: Count
     queued: Count
     next_at: Given[Time] = UNSET
@@ -73,6 +75,7 @@ def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> 
         plan=plan_text(row),
         status=status_of(row),
         is_from_code=row.definition.is_from_code,
+        is_from_client=is_from_client(row.definition),
         running=len(row.running),
         queued=len(row.queued),
         next_at=_time(next_time(row)),

@@ -60,11 +60,14 @@ from perdure.node.schedules.fields import (
     OverlapName,
     ScheduleFields,
     check_name,
+    is_from_client,
     read_definition,
+    with_origin,
 )
 from perdure.node.schedules.intervals import read_time
 from perdure.node.schedules.occurrences import read_times
 from perdure.node.schedules.zones import find_zone
+from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 
 log = logger("admin")
 
@@ -268,6 +271,10 @@ async def put_schedule(context: Context, request: Request) -> ScheduleChange:
     row = context.gateway.store(key_partition_key(name)).schedules.get(schedule_key(name))
     if row is not None:
         _check(request, Permission.ACT, row.definition)
+    # An operator who corrects a customer's schedule doesn't expose it to pruning.
+    has_origin = FROM_CLIENT_HEADER in dict(definition.headers)
+    origin = definition if row is None or has_origin else row.definition
+    definition = with_origin(definition, is_from_client=is_from_client(origin))
     change: Literal["created", "changed", "unchanged"] = "created"
     if row is not None:
         change = "unchanged" if row.definition == definition else "changed"
@@ -438,9 +445,7 @@ async def _start(
     size = len(row.definition.input) + 1024
     step = max(SCHEDULE_BYTES_PER_RECORD // size, 1)
     for start in range(0, len(planned), step):
-        runs = tuple(
-            PlannedRun(each, make_call(each)) for each in planned[start : start + step]
-        )
+        runs = tuple(PlannedRun(each, make_call(each)) for each in planned[start : start + step])
         await _propose(context, name, StartRuns(name, row.created_lsn, runs, *how))
     key = schedule_key(name)
     stored_runs = ((each, store.schedule_runs.get(key, run_suffix(each))) for each in planned)

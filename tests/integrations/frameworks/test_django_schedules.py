@@ -1,5 +1,6 @@
 """Periodic Django tasks."""
 
+import asyncio
 from datetime import timedelta
 from zoneinfo import ZoneInfo
 
@@ -9,7 +10,7 @@ from django.core.checks import run_checks
 from django.test import override_settings
 from tests.integrations.frameworks import django_pipeline as pipeline
 
-from perdure import Schedule
+from perdure import Embedded, Schedule, Service
 from perdure.django import task_options
 from perdure.django.declarations import ATTRIBUTE, scheduled_tasks
 from perdure.django.execution import DjangoTask
@@ -105,3 +106,38 @@ def test_scheduled_run_joins_a_unique_task(durable):
     durable.run_tasks()
     assert [*durable.client.list(handler=NOTE_RUN.replace(".", "_"))]
     assert [run.id for run in pipeline.runs] == [result.id]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "zone", "is_logged"),
+    [
+        ("0 7 * * *", "Asia/Tokyo", True),
+        (timedelta(days=1), "Asia/Tokyo", True),
+        ("P1M", "Asia/Tokyo", True),
+        ("0 7 * * * UTC", "Asia/Tokyo", False),
+        ("*/5 * * * *", "Asia/Tokyo", False),
+        (timedelta(minutes=15), "Asia/Tokyo", False),
+        (Schedule(at="2090-06-01T09:00:00Z"), "Asia/Tokyo", False),
+        ("0 7 * * *", "Etc/UTC", False),
+    ],
+)
+def test_other_schedules_warn_that_they_ignore_the_projects_zone(
+    schedule, zone, is_logged, caplog, monkeypatch
+):
+    monkeypatch.setattr("perdure.sdk.mistakes.reported", set())
+    digests = Service("Digests")
+
+    @digests.handler(schedule=schedule)
+    async def declared() -> None: ...
+
+    @digests.handler
+    async def created() -> None: ...
+
+    async def test():
+        async with Embedded(None, digests) as client:
+            await client.schedules.create("acme", schedule, created)
+
+    with override_settings(TIME_ZONE=zone):
+        asyncio.run(test())
+    for name in ("declared", "created"):
+        assert caplog.text.count(f"Digests/{name} has no time zone") == is_logged

@@ -327,7 +327,7 @@ def test_run_after() -> None:
 
 
 def test_times_without_zones() -> None:
-    with override_settings(USE_TZ=False):
+    with override_settings(USE_TZ=False, TIME_ZONE="America/Chicago"):
         result = tasks.add.using(run_after=datetime.now() - timedelta(days=1)).enqueue(1)
         assert finish(result).enqueued_at <= result.started_at <= result.finished_at
 

@@ -21,6 +21,7 @@ from perdure.embed.engine import Embedded
 from perdure.engine.tables.invocations import Invocation
 from perdure.engine.tables.schedules import schedule_key
 from perdure.node.builtin.call import Call
+from perdure.node.schedules.fields import is_from_client
 
 _JSON = {"content-type": "application/json"}
 YEARLY = {"call": "Jobs/run", "input": "hi", "cron": "0 0 1 1 *"}
@@ -76,6 +77,24 @@ def test_calls_count_once_and_in_order() -> None:
             assert found["definition"]["call"] == "Jobs/run"
 
     asyncio.run(scenario())
+
+
+def test_put_marks_the_origin_and_logs_a_naive_time_once(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("perdure.node.schedules.schedule_service._reported", set())
+
+    async def scenario() -> None:
+        async with Embedded(None, jobs, planner) as engine:
+            naive = YEARLY | {"until": "2090-01-01T09:00"}
+            for name, fields in (("a", naive | {"zone": "UTC"}), ("b", naive), ("c", naive)):
+                await engine.call(plan, name, fields)
+            store = engine._engine.node.components.runtime.gateway.store(key_partition_key("a"))
+            assert is_from_client(store.schedules.get(schedule_key("a")).definition)
+
+    asyncio.run(scenario())
+    (record,) = [each for each in caplog.records if "schedule.zone.missing" in each.getMessage()]
+    assert record.fields["schedule"] == "b"
 
 
 def test_repeated_attempt_triggers_no_second_run() -> None:
