@@ -218,6 +218,11 @@ def show(context: CliContext, pool: str | None) -> None:
     help="With --quiet, the longest delay after the first call.  [default: 1h]",
 )
 @click.option(
+    "--no-overlap",
+    is_flag=True,
+    help="Debounce: wait for the previous run to finish. Works with or without --quiet.",
+)
+@click.option(
     "--within", metavar="TIME", help="Batch: run with all inputs this long after the first call."
 )
 @click.option(
@@ -244,6 +249,7 @@ def gather(
     handler: str,
     quiet: str | None,
     at_most: str | None,
+    no_overlap: bool,
     within: str | None,
     count: int | None,
     lists: bool,
@@ -259,6 +265,7 @@ def gather(
     wanted: Document = {
         "quiet": quiet,
         "at_most": at_most,
+        "overlap": False if no_overlap else None,
         "within": within,
         "count": count,
         "lists": lists or None,
@@ -267,7 +274,7 @@ def gather(
     }
     given = {name: value for name, value in wanted.items() if value is not None}
     if not given:
-        raise click.UsageError("pass --quiet, --within or --off")
+        raise click.UsageError("pass --quiet, --no-overlap, --within or --off")
     document = context.client.request("PUT", _gathering_path(handler), given).document
     context.emit(document, lambda: _emit_gatherings([document]))
     _warn_about_input(by or "", "one group")
@@ -345,8 +352,12 @@ def _describe_gathering(row: Document) -> str:
         return f"each call: {problem}"
     if row.get("off"):
         return "each call"
+    in_order = ", without overlap" if row.get("overlap") is False else ""
     if row.get("quiet"):
-        return f"the last call, after {row['quiet']} of quiet or at most {row.get('at_most')}"
+        wait = f"after {row['quiet']} of quiet or at most {row.get('at_most')}"
+        return f"the last call, {wait}{in_order}"
+    if in_order:
+        return f"the last call{in_order}"
     lists = " of lists" if row.get("lists") else ""
     return f"up to {row.get('count')} calls{lists} within {row.get('within')}"
 

@@ -50,6 +50,7 @@ FEATURES = {
     ),
     10: (
         "continuous backup of clusters",
+        "debounced runs without overlap",
         "protection against repeated backfills",
         "forced backfills",
         "rate limits for resumed invocations",

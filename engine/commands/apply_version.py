@@ -201,6 +201,8 @@ EXPLAINED_MISSING_RESULTS = 10
 """A handler that asks for an unknown invocation's result is told that it may have expired."""
 BACKFILLED_RUNS = 10
 """A schedule remembers every run that a backfill has started, and repeats it only if forced."""
+ORDERED_DEBOUNCING = 10
+"""A debounced run can wait for the previous run of its group."""
 
 
 def version_of_release(release: str) -> int:

@@ -21,6 +21,7 @@ from perdure.engine.commands.apply_version import (
     LABELS,
     LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
+    ORDERED_DEBOUNCING,
     POOL_HOLDS,
     PURGED_PROMISES,
     RATE_LIMITED_RETRIES,
@@ -70,6 +71,7 @@ from perdure.engine.commands.pool_commands import (
     RefreshPools,
 )
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
+from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.ruleset import ALL_HANDLERS, RuleRow, ServicePause, Subscription
 from perdure.engine.tables.workflow_uses import ReusableKind
 
@@ -119,11 +121,17 @@ def needed_version(command: Command) -> int:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
+    if type(command) is AdoptRules and any(_prevents_overlap(row) for _, row in command.put):
+        return ORDERED_DEBOUNCING
     if type(command) is AdoptRules and any(type(row) is ServicePause for _, row in command.put):
         return SERVICE_PAUSES
     if type(command) is AdoptRules and any(_shares_outbox(row) for _, row in command.put):
         return WHOLE_OUTBOXES
     return _SINCE.get(type(command), 1)
+
+
+def _prevents_overlap(row: RuleRow) -> bool:
+    return isinstance(row, CoalescingRow) and row.prevents_overlap
 
 
 def _shares_outbox(row: RuleRow) -> bool:
@@ -135,6 +143,8 @@ def _shares_outbox(row: RuleRow) -> bool:
 
 def _version_of_call(call: Invoke) -> int:
     """Returns the apply version that a call's options require, or 0 if they predate version 6."""
+    if call.coalescing is not None and call.coalescing.prevents_overlap:
+        return ORDERED_DEBOUNCING
     if call.host:
         return HOST_QUEUES
     if call.target.kind >= ReusableKind.START:

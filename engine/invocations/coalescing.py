@@ -5,7 +5,8 @@ input belongs to exactly one shared invocation.
 
 The calls to be combined form a *group*. The first call creates a scheduled invocation. Later calls
 update the input and the start time, and receive the same result. Once the invocation has started,
-the next call opens a new group.
+the next call opens a new group. ``debounce_order.py`` can make that group's invocation wait for the
+previous one.
 """
 
 import msgspec
@@ -23,19 +24,21 @@ from perdure.engine.commands.apply_version import (
     RUNS,
 )
 from perdure.engine.commands.commands import Complete, Invoke
-from perdure.engine.invocations import notifications
+from perdure.engine.invocations import debounce_order, notifications
 from perdure.engine.invocations.admission import (
     accept,
     add_attacher,
     describe_existing,
     start_or_queue,
 )
+from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.journal_writer import relabel
 from perdure.engine.invocations.shared_calls import find_joined, record_call
 from perdure.engine.tables.calls import CALLER, HandlerCall
 from perdure.engine.tables.coalescing import CoalescedInput, CoalescingOptions, OpenGroup
 from perdure.engine.tables.invocations import (
     CallerSink,
+    Failure,
     Scheduled,
     SinkType,
     Spec,
@@ -96,14 +99,22 @@ def coalesce_call(
 ) -> Accepted | Existing | Rejected:
     """Adds a debounced or batched call to a shared invocation.
 
-    The first call in a group creates the invocation. A batch starts as soon as it is full. If the
-    caller is a handler, it is sent the invocation's id.
+    The first call in a group creates the invocation. A batch starts as soon as it is full, and a
+    debounced run without a quiet period as soon as the previous run has finished. If the caller is
+    a handler, it is sent the invocation's id.
     """
     store = context.store
     if store.invocations.get(command.id) is not None:
         return accept(context, command)  # the first call of a group was repeated
     if (joined := find_joined(store, command.id)) is not None:
         return _repeat(context, command, joined)
+    previous = None
+    # The option exists only once all nodes support it. Ignoring it in a partition that has yet to
+    # raise its apply version would let runs overlap.
+    if options.prevents_overlap:
+        previous = debounce_order.find_previous_run(store, command.id, options.group)
+        if command.sink is not None and command.sink.caller == previous:
+            return refuse_call(context, command, options, debounce_order.AWAITS_NEXT_RUN)
     body = _item(command, options) if options.count else b""
     group = store.coalescing_groups.get(options.group)
     if group is not None and options.count and group.bytes + len(body) > COALESCED_BYTES_MAX:
@@ -111,14 +122,53 @@ def coalesce_call(
         group = None
     if group is None:
         group = OpenGroup(command.id, context.now_ms)
-        due_ms = context.now_ms + min(options.quiet_ms or options.wait_ms, options.wait_ms)
+        quiet_ms = options.wait_ms if options.count else options.quiet_ms
+        due_ms = context.now_ms + min(quiet_ms, options.wait_ms)
         accept(context, msgspec.structs.replace(command, sink=None, execute_at_ms=due_ms))
     else:
         if group.next_number < group.count:  # An older release stored this group.
             group = msgspec.structs.replace(group, next_number=group.count)
             # Represents the earlier callers, which have no rows in ``attachers``.
             add_caller(context, group.invocation, None)
-        due_ms = _join(context, command, options, group)
+        due_ms = _join(context, command, options, group, is_held=previous is not None)
+    group = _add_call(context, command, options, group, body)
+    send_id(context, options, group.invocation)
+    if options.prevents_overlap:
+        debounce_order.prevent_overlap(context, group.invocation, options.group, previous)
+        is_ready = previous is None and not options.quiet_ms
+    else:
+        is_ready = 0 < options.count <= group.count
+    if is_ready:
+        _start_now(context, group)
+    return Accepted(0 if is_ready else due_ms, group.invocation)
+
+
+def send_id(context: ApplyContext, options: CoalescingOptions, shared: InvocationId) -> None:
+    """Tells a calling handler which invocation handles its call."""
+    if (sink := options.notified) is not None:
+        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(shared))
+        context.send(sink.caller, Complete(sink, payload, False))
+
+
+def refuse_call(
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, failure: Failure
+) -> Accepted:
+    """Fails a handler's awaited call without creating or joining an invocation."""
+    assert command.sink is not None
+    send_id(context, options, command.id)
+    context.send(command.sink.caller, encode_completion(command.sink, failure))
+    return Accepted(0, command.id)
+
+
+def _add_call(
+    context: ApplyContext,
+    command: Invoke,
+    options: CoalescingOptions,
+    group: OpenGroup,
+    body: bytes,
+) -> OpenGroup:
+    """Records a call's caller and, for a batch, its input. Returns the updated group."""
+    store = context.store
     call = add_caller(context, group.invocation, command.sink or options.notified)
     number = index_suffix(group.next_number) if options.count else b""
     if options.count:
@@ -134,15 +184,7 @@ def coalesce_call(
         next_number=group.next_number + 1,
     )
     store.coalescing_groups.put(options.group, group)
-    if options.notified is not None:
-        sink = options.notified
-        shared_id = format_invocation_id(group.invocation)
-        payload = notifications.invocation_id(sink.completion_id, shared_id)
-        context.send(sink.caller, Complete(sink, payload, False))
-    if options.count and group.count >= options.count:
-        _start_now(context, group)
-        due_ms = 0
-    return Accepted(due_ms, group.invocation)
+    return group
 
 
 def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Accepted | Existing:
@@ -158,14 +200,22 @@ def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Acc
 
 
 def _join(
-    context: ApplyContext, command: Invoke, options: CoalescingOptions, group: OpenGroup
+    context: ApplyContext,
+    command: Invoke,
+    options: CoalescingOptions,
+    group: OpenGroup,
+    *,
+    is_held: bool,
 ) -> int:
     """Merges a new call into the group's scheduled invocation.
 
-    A debounced call replaces the input and postpones the start. Any call can extend the retention
-    periods, and change the labels and the deadline. Returns the invocation's start time.
+    A debounced call replaces the input, postpones the start and decides whether the run may overlap
+    the previous one. Any call can extend the retention periods, and change the labels and the
+    deadline. Returns the invocation's start time, for which no timer is set if ``is_held``.
     """
     store, shared = context.store, group.invocation
+    if not options.prevents_overlap:
+        debounce_order.allow_overlap(context, shared)
     row = store.invocations.get(shared)
     invariant(isinstance(row, Scheduled), "groups have a scheduled invocation", id=shared)
     assert isinstance(row, Scheduled)
@@ -174,7 +224,8 @@ def _join(
         _put_entry(context, shared, command.input)
         due_ms = min(context.now_ms + options.quiet_ms, group.first_at_ms + options.wait_ms)
         store.timers.delete(store.timers.start_key(shared, spec))
-        context.set_timer(due_ms, TimerKind.START, shared, spec)
+        if not is_held:
+            context.set_timer(due_ms, TimerKind.START, shared, spec)
     spec = msgspec.structs.replace(
         spec,
         execute_at_ms=due_ms,
@@ -288,7 +339,7 @@ def _item(command: Invoke, options: CoalescingOptions) -> bytes:
 
 
 def _start_now(context: ApplyContext, group: OpenGroup) -> None:
-    """Starts a full batch without waiting for its timer."""
+    """Starts a group's invocation without waiting for its timer."""
     row = context.store.invocations.get(group.invocation)
     assert isinstance(row, Scheduled)
     context.store.timers.delete(context.store.timers.start_key(group.invocation, row.spec))

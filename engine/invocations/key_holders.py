@@ -2,8 +2,10 @@
 
 Only one unfinished invocation can hold a unique key at a time. At most one other invocation, the
 *successor*, can wait for the key. New calls with a unique key are handled in ``unique_keys.py``.
+Debounced runs that may not overlap use their group as a key (see ``debounce_order.py``).
 """
 
+from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations.transition_types import RerunHandover, Termination
@@ -15,6 +17,7 @@ from perdure.engine.tables.invocations import (
     Started,
     attacher_suffix,
 )
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.unique import KeyHolder
 from perdure.proto.frames import MessageType
@@ -23,10 +26,22 @@ from perdure.proto.frames import MessageType
 def is_key_contested(context: ApplyContext, row: Started | Completed) -> bool:
     """Returns whether another invocation holds or is waiting for this invocation's unique key.
 
-    If so, a rerun would conflict with the other invocation.
+    If so, a rerun would conflict with the other invocation. The next run of a debounced group is no
+    obstacle to the rerun of an unfinished one, because it simply continues to wait.
     """
-    holder = context.store.unique.get(row.spec.unique) if row.spec.unique else None
-    return holder is not None and (isinstance(row, Completed) or holder.successor is not None)
+    store, key = context.store, row.spec.unique
+    holder = store.unique.get(key) if key else None
+    if holder is None or isinstance(row, Completed):
+        return holder is not None
+    return holder.successor is not None and store.coalescing_groups.get(key) is None
+
+
+def find_predecessor(
+    store: PartitionStore, id: InvocationId, row: Scheduled
+) -> InvocationId | None:
+    """Returns the holder of the key that a scheduled invocation is waiting for, if any."""
+    holder = store.unique.get(row.spec.unique) if row.spec.unique else None
+    return holder.invocation if holder is not None and holder.successor == id else None
 
 
 def take_key(rerun: RerunHandover) -> None:
@@ -42,17 +57,24 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Gives up an ending invocation's claim to its unique key, whether it holds or awaits it.
+    """Releases an ending invocation's unique key."""
+    give_up_key(end.context, end.id, end.spec.unique)
+    if end.result is QUEUE_FULL or end.result is ERASED:
+        end.context.store.joined.delete(end.id)  # its client may repeat the call
+
+
+def give_up_key(context: ApplyContext, id: InvocationId, key: bytes) -> None:
+    """Gives up an invocation's claim to its unique key, whether it holds or awaits it.
 
     If it holds the key and has a successor, hands the key over and schedules the successor's start.
     """
-    context, store, key = end.context, end.context.store, end.spec.unique
+    store = context.store
     holder = store.unique.get(key)
-    invariant(holder is not None, "an unfinished invocation has its unique key", id=end.id)
+    invariant(holder is not None, "an unfinished invocation has its unique key", id=id)
     assert holder is not None
     if holder.successor is None:
         store.unique.delete(key)
-    elif holder.successor == end.id:
+    elif holder.successor == id:
         store.unique.put(key, KeyHolder(holder.invocation))
     else:
         store.unique.put(key, KeyHolder(holder.successor))
@@ -60,5 +82,3 @@ def release_key(end: Termination) -> None:
         invariant(isinstance(row, Scheduled), "a successor waits for its key", id=holder.successor)
         assert row is not None
         context.set_timer(row.spec.execute_at_ms, TimerKind.START, holder.successor, row.spec)
-    if end.result is QUEUE_FULL or end.result is ERASED:
-        store.joined.delete(end.id)  # its client may repeat the call

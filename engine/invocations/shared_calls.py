@@ -60,10 +60,10 @@ def record_call(
     summary = find_summary(store, invocation)
     if is_first:
         is_replacing, superseded = options.on_conflict == OnConflict.REPLACE, None
-        is_debounced = not (options.on_conflict or options.count)
-        group = options.group if is_debounced and store.apply_version >= RETRY_FACTS else b""
+        debounces = not (options.on_conflict or options.count)
+        group = options.group if debounces and store.apply_version >= RETRY_FACTS else b""
         if options.on_conflict or group:
-            is_tracked = is_replacing or is_debounced
+            is_tracked = is_replacing or debounces
             superseded = _set_latest(context, invocation, options.group, is_tracked)
         summary = CallSummary(context.lsn, False, is_replacing, superseded, group)
         store.calls.put(invocation, SUMMARY, summary)
@@ -158,6 +158,17 @@ def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary
     return summary if isinstance(summary, CallSummary) else None
 
 
+def find_latest(store: PartitionStore, call: InvocationId, group: bytes) -> InvocationId | None:
+    """Returns the latest invocation of a debounced group. ``call`` determines the partition."""
+    return store.joined.get(_latest_key(call, group))
+
+
+def is_debounced(store: PartitionStore, invocation: InvocationId) -> bool:
+    """Returns whether an invocation is debounced. Always false before apply version 8."""
+    summary = find_summary(store, invocation)
+    return summary is not None and bool(summary.debounce_group)
+
+
 def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
     """Returns whether a newer invocation has been accepted with the same unique or debounce key.
 
@@ -175,7 +186,8 @@ def hand_over(rerun: RerunHandover) -> None:
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
         _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
-    elif rerun.spec.unique:  # The rerun becomes the latest invocation with this key.
+    elif rerun.spec.unique and not is_debounced(store, rerun.id):
+        # The rerun becomes the latest invocation with this key.
         summary = find_summary(store, rerun.id)
         is_replacing = summary is not None and summary.is_replacing
         store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, is_replacing))

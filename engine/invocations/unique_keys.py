@@ -9,16 +9,15 @@ again (see ``coalesced_callers.py``).
 
 from msgspec.structs import replace
 
-from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, Rejected
 from perdure.engine.commands.apply_version import OUTBOX_SUCCESSORS
-from perdure.engine.commands.commands import Complete, Invoke
-from perdure.engine.invocations import notifications
+from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.admission import accept, describe_existing
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, is_cancelling
-from perdure.engine.invocations.coalescing import add_caller
+from perdure.engine.invocations.coalescing import add_caller, refuse_call, send_id
 from perdure.engine.invocations.shared_calls import (
     find_joined,
     record_call,
@@ -58,13 +57,11 @@ def accept_unique_call(
             return outcome
         store.unique.put(options.group, KeyHolder(shared))
     elif command.sink is not None and caller == holder.invocation:
-        _send_id(context, options, command.id)
-        context.send(command.sink.caller, encode_completion(command.sink, CALLS_ITSELF))
-        return Accepted(0, command.id)
+        return refuse_call(context, command, options, CALLS_ITSELF)
     else:
         shared = _resolve_conflict(context, command, options, holder, sender)
     record_call(context, command, options, shared)
-    _send_id(context, options, shared)
+    send_id(context, options, shared)
     add_caller(context, shared, command.sink or options.notified)
     row = store.invocations.get(shared)
     assert row is not None
@@ -125,15 +122,9 @@ def _repeat(
     existing = (
         Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, shared, row)
     )
-    _send_id(context, options, shared)
+    send_id(context, options, shared)
     if existing.result is None:
         add_caller(context, shared, command.sink or options.notified)
     elif command.sink is not None:
         context.send(command.sink.caller, encode_completion(command.sink, existing.result))
     return replace(existing, is_repeat=True, invocation=shared)
-
-
-def _send_id(context: ApplyContext, options: CoalescingOptions, shared: InvocationId) -> None:
-    if (sink := options.notified) is not None:
-        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(shared))
-        context.send(sink.caller, Complete(sink, payload, False))

@@ -24,7 +24,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         group: The group's id, a digest of the handler and the value that the calls share.
-        quiet_ms: How long to wait for another call before starting, or 0 for a batch.
+        quiet_ms: How long to wait for another call before starting. Always 0 for a batch.
         wait_ms: The maximum delay between the first call and the start of the invocation.
         count: The number of calls in a full batch, or 0 for debouncing. A batch receives every
             call's input, whereas debouncing keeps only the last.
@@ -34,6 +34,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
         on_conflict: The ``OnConflict`` policy if the group is a unique key (see ``unique.py``),
             otherwise 0.
         is_compensation: Whether the call is a saga's compensation.
+        prevents_overlap: Whether a debounced run waits for the group's previous run to finish.
     """
 
     group: bytes
@@ -45,6 +46,7 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
     takes_lists: bool = False
     on_conflict: int = 0
     is_compensation: bool = False
+    prevents_overlap: bool = False
 
 
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
@@ -63,6 +65,7 @@ class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
     count: int = 0
     takes_lists: bool = False
     modified_at_ms: int = 0
+    prevents_overlap: bool = False
 
     @property
     def is_off(self) -> bool:

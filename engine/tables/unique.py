@@ -3,6 +3,7 @@
 | table | key | row |
 | --- | --- | --- |
 | ``unique`` | digest of the handler and the key | ``KeyHolder``, while the key has a holder |
+| | debounced group whose runs may not overlap | the same |
 """
 
 from enum import IntEnum

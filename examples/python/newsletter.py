@@ -12,9 +12,12 @@ mail = Service("Mail")
 newsletter = Service("Newsletter")
 
 
-@search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}"))
+@search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}", overlap=False))
 async def reindex(doc: str, text: str) -> None:
-    """Runs with the latest text once a document has been unchanged for 5 seconds."""
+    """Runs with the latest text once a document has been unchanged for 5 seconds.
+
+    A run waits for the previous one, so a retry can't overwrite a newer text.
+    """
     await store(f"{doc}: {text}")
 
 

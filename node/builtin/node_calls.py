@@ -9,7 +9,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import partition_key_of
-from perdure.engine.commands.actions import Existing, Outcome
+from perdure.engine.commands.actions import Accepted, Existing, Outcome
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.invocations import Result, Source, SourceKind, Success
 from perdure.node.builtin.call import TerminalError
@@ -89,8 +89,9 @@ class NodeCalls:
             if isinstance(outcome, Existing) and outcome.result is not None:
                 settle(outcome.result)
                 return
+            shared = outcome.invocation if isinstance(outcome, Accepted | Existing) else None
             try:
-                self._gateway.wait(command.id, settle)
+                self._gateway.wait(shared or command.id, settle)
             except PerdureError as error:
                 settle(error)
 

@@ -1,6 +1,6 @@
 """Parses and validates debouncing and batching settings from API requests and handler metadata."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -8,9 +8,10 @@ from perdure.core.durations import format_duration, parse_duration
 from perdure.core.errors import BadRequest, PerdureError, Unprocessable
 from perdure.core.limits import COALESCED_COUNT_MAX, COALESCING_MS_MAX
 from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import ORDERED_DEBOUNCING
 from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
-from perdure.node.registry.coalescing import CoalescingRule
+from perdure.node.registry.coalescing import ORDERED_FEATURE, CoalescingRule
 from perdure.node.registry.model import Handler, Registry, Service, declaring
 from perdure.node.ruleset.register import Ruleset
 from perdure.proto.input_values import read_defaults
@@ -29,7 +30,8 @@ class CoalescingSettings(
     """Settings for debouncing or batching a handler's calls.
 
     To debounce, set `quiet`. Only the last call runs, once no further call has arrived for that
-    long, or once `at_most` has elapsed since the first call.
+    long, or once `at_most` has elapsed since the first call. If `overlap` is false, a run also
+    waits for the previous one to finish, and `quiet` is optional.
 
     To batch, set `within`. One invocation receives all inputs as an array, once `within` has
     elapsed since the first call or `count` calls have arrived. With `lists`, each input must be an
@@ -46,6 +48,7 @@ class CoalescingSettings(
     within: str = ""
     lists: bool = False
     off: bool = False
+    overlap: bool = True
 
 
 def read_settings(settings: CoalescingSettings) -> CoalescingRow:
@@ -59,7 +62,10 @@ def read_settings(settings: CoalescingSettings) -> CoalescingRow:
             raise BadRequest("off: can't be combined with other settings")
         return CoalescingRow()
     Template(settings.by)
-    is_last, is_batch = bool(settings.quiet), bool(settings.within or settings.count)
+    is_batch = bool(settings.within or settings.count)
+    if is_batch and not settings.overlap:
+        raise BadRequest("overlap: this option only applies to debouncing, not to batches")
+    is_last = bool(settings.quiet) or not settings.overlap
     if is_last == is_batch:
         raise BadRequest(
             "set either `quiet`, to run only the last call, or `within` and `count`, to run all "
@@ -68,11 +74,18 @@ def read_settings(settings: CoalescingSettings) -> CoalescingRow:
     if is_last:
         if settings.lists:
             raise BadRequest("lists: this option only applies to batches")
-        quiet_ms = _duration("quiet", settings.quiet)
+        if settings.at_most and not settings.quiet:
+            raise BadRequest("at_most: this option limits the wait for `quiet`, which isn't set")
+        quiet_ms = _duration("quiet", settings.quiet) if settings.quiet else 0
         wait_ms = _duration("at_most", settings.at_most) if settings.at_most else COALESCING_MS_MAX
         if wait_ms < quiet_ms:
             raise BadRequest("at_most: must not be shorter than `quiet`")
-        return CoalescingRow(by=settings.by, quiet_ms=quiet_ms, wait_ms=wait_ms)
+        return CoalescingRow(
+            by=settings.by,
+            quiet_ms=quiet_ms,
+            wait_ms=wait_ms,
+            prevents_overlap=not settings.overlap,
+        )
     if settings.at_most:
         raise BadRequest("at_most: use `within` for batches")
     if not settings.within:
@@ -94,8 +107,10 @@ def show_settings(row: CoalescingRow) -> CoalescingSettings:
         return CoalescingSettings(off=True)
     wait = format_duration(row.wait_ms)
     if not row.count:
-        quiet = format_duration(row.quiet_ms)
-        return CoalescingSettings(by=row.by, quiet=quiet, at_most=wait)
+        quiet, at_most = (format_duration(row.quiet_ms), wait) if row.quiet_ms else ("", "")
+        return CoalescingSettings(
+            by=row.by, quiet=quiet, at_most=at_most, overlap=not row.prevents_overlap
+        )
     return CoalescingSettings(by=row.by, count=row.count, within=wait, lists=row.takes_lists)
 
 
@@ -157,6 +172,19 @@ def check_declared(services: Iterable[Service]) -> None:
                 raise BadRequest(
                     f"the metadata {METADATA}* of {name} can't be used: {error.message}"
                 ) from error
+
+
+def check_supported(services: Iterable[Service], check_version: Callable[[int, str], None]) -> None:
+    """Checks that all nodes support the settings of services that are being registered.
+
+    An earlier release ignores settings that it can't read, and would run every call separately.
+
+    Raises:
+        NotImplementedHere: A node has yet to be upgraded, or the upgrade is on hold.
+    """
+    handlers = (handler for service in services for handler in service.handlers.values())
+    if any(f"{METADATA}overlap" in handler.metadata for handler in handlers):
+        check_version(ORDERED_DEBOUNCING, ORDERED_FEATURE)
 
 
 def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, CoalescingRule]:

@@ -35,6 +35,7 @@ from perdure.engine.commands.apply_version import (
     ACCOUNTED_CALLS,
     HOST_QUEUES,
     LABELS,
+    ORDERED_DEBOUNCING,
     REUSABLE_WORKFLOWS,
     TIMED_KEYS,
 )
@@ -87,6 +88,7 @@ from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry import reusable
 from perdure.node.registry.calls import enter_pools
 from perdure.node.registry.catalogue import Catalogue, Route
+from perdure.node.registry.coalescing import ORDERED_FEATURE
 from perdure.node.registry.model import ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
@@ -510,6 +512,8 @@ class IngressApplication:
             self._gateway.check_version(HOST_QUEUES, "calls to a named host")
         if command.labels or command.deadline_ms:
             self._gateway.check_version(LABELS, "labels and deadlines")
+        if command.coalescing is not None and command.coalescing.prevents_overlap:
+            self._gateway.check_version(ORDERED_DEBOUNCING, ORDERED_FEATURE)
         if command.coalescing is not None or command.flow is not None:
             self._gateway.check_version(
                 needed_version(command), "limits, debouncing, batching and unique keys"

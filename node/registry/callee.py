@@ -31,9 +31,11 @@ from perdure.engine.commands.apply_version import (
     FLOW_CONTROL,
     HOST_QUEUES,
     LABELS,
+    ORDERED_DEBOUNCING,
     REUSABLE_WORKFLOWS,
     SHARED_POOLS,
     UNIQUE_KEYS,
+    VERSIONS,
 )
 from perdure.engine.pools.scopes import ScopeError
 from perdure.engine.tables.coalescing import CoalescingOptions
@@ -287,6 +289,11 @@ class CatalogueResolver:
             raise CommandPrecondition(
                 f"{name} uses debouncing or batching, which requires all nodes to run the same "
                 "release: upgrade them"
+            )
+        if rule.settings.prevents_overlap and self._version() < ORDERED_DEBOUNCING:
+            raise CommandPrecondition(
+                f"{name} doesn't allow its runs to overlap, which requires release "
+                f"{VERSIONS[ORDERED_DEBOUNCING]} or later on all nodes: finish the upgrade"
             )
         try:
             partition_key, coalescing = rule.assign_group(

@@ -199,7 +199,8 @@ def make_invoke(
     Args:
         rule: The handler's debouncing or batching rule, if any. A call is never combined with
             others if it needs its own invocation ID. Examples are calls from schedules, calls from
-            sources, and retryable webhook deliveries.
+            sources, and retryable webhook deliveries. However, no call may bypass a rule that
+            prevents overlap.
         choose_partition_key: See ``new_invocation_id``.
 
     Raises:
@@ -209,7 +210,7 @@ def make_invoke(
     idempotency_key, coalescing = call.idempotency_key, None
     body, id = call.input, None
     completion_ms, journal_ms = route.effective.retention(kind, idempotency_key is not None)
-    if rule is not None and _has_own_id(call):
+    if rule is not None and _has_own_id(call) and not rule.settings.prevents_overlap:
         body = rule.input_alone(body)
     elif rule is not None:
         id, coalescing = _coalesce(call, rule, completion_ms, clock, entropy)

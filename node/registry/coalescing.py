@@ -14,6 +14,7 @@ from perdure.engine.tables.invocations import FlowControl
 from perdure.proto.input_values import Defaults
 from perdure.proto.templates import MISSING, Template, TemplateValues
 
+ORDERED_FEATURE = "debounced runs without overlap"
 _GROUP_BYTES = 16
 
 
@@ -96,6 +97,7 @@ class CoalescingRule:
             settings.wait_ms,
             settings.count,
             takes_lists=settings.takes_lists,
+            prevents_overlap=settings.prevents_overlap,
         )
 
     def input_alone(self, body: bytes) -> bytes:

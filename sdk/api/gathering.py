@@ -15,7 +15,7 @@ class Gather(msgspec.Struct, frozen=True, kw_only=True):
     in which case the handler takes a list and receives the items of all the calls. Either way,
     every caller gets the result of the combined invocation.
 
-        @search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}"))
+        @search.handler(gather=Gather(quiet="5s", at_most="1m", by="{input:/doc}", overlap=False))
         async def reindex(doc: str, reason: str) -> None: ...
 
         @mail.handler(gather=Gather(count=100, within="2s"))
@@ -31,6 +31,9 @@ class Gather(msgspec.Struct, frozen=True, kw_only=True):
         count: Runs a batch early once it contains this many calls. Defaults to 1,000.
         by: A template that groups the calls, such as ``"{input:/doc}"``. By default, all calls to
             the handler are combined.
+        overlap: Whether a debounced run may start while the previous one is unfinished. Defaults to
+            true. If false, calls keep merging until that run has finished, even beyond ``at_most``,
+            and ``quiet`` is optional. Batches don't support this.
     """
 
     quiet: Duration | str = ""
@@ -38,11 +41,16 @@ class Gather(msgspec.Struct, frozen=True, kw_only=True):
     within: Duration | str = ""
     count: int = 0
     by: str = ""
+    overlap: bool = True
 
     def __post_init__(self) -> None:
         for name in ("quiet", "at_most", "within"):
             if not isinstance(duration := getattr(self, name), str):
                 check_duration(name, duration)
+        if not isinstance(self.overlap, bool):
+            raise TypeError(f"overlap must be True or False, not {self.overlap!r}")
+        if not self.overlap and (self.within or self.count):
+            raise ValueError("overlap=False only applies to debouncing, not to batches")
 
 
 def gather_metadata(gather: Gather) -> dict[str, str]:
@@ -54,6 +62,7 @@ def gather_metadata(gather: Gather) -> dict[str, str]:
         "count": str(gather.count or ""),
         "by": gather.by,
         "lists": "true" if gather.within or gather.count else "",
+        "overlap": "" if gather.overlap else "false",
     }
     return {METADATA + name: text for name, text in fields.items() if text}
 

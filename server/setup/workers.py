@@ -20,6 +20,7 @@ from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.authenticator import Authenticator, check_permission
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
+from perdure.node.config.coalescing import check_supported
 from perdure.node.ingress.connect import ConnectEndpoint
 from perdure.node.registry.catalogue import STICKY
 from perdure.node.registry.discovery_protocol import HTTP_2, Endpoint, ManifestFound
@@ -180,6 +181,7 @@ class ConnectedPrograms:
         for name in names if announcement.replaces else ():
             check_permission(caller, Permission.DEPLOY, name)
         check_discovered(discovered)
+        check_supported(discovered.services, self._runtime.gateway.check_version)
         handlers = (each for service in discovered.services for each in service.handlers.values())
         if any(STICKY in each.metadata for each in handlers):
             self._runtime.gateway.check_version(STICKY_HOSTS, "sticky handlers")

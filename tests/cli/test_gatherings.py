@@ -29,6 +29,15 @@ def test_handlers_gather_calls(terminal: Terminal, admin: FakeAdminServer) -> No
     assert "removed Mail/send" in terminal.type("limits", "ungather", "Mail/send", *address).out
 
 
+def test_runs_are_kept_from_overlapping(terminal: Terminal, admin: FakeAdminServer) -> None:
+    admin.documents["PUT", f"{_PATH}/A/b"] = (
+        200,
+        {"service": "A", "handler": "b", "overlap": False},
+    )
+    done = terminal.type("limits", "gather", "A/b", "--no-overlap", "--admin-url", admin.url)
+    assert done.table[1] == ["A/b", "the last call, without overlap", "-", "code"]
+
+
 @pytest.mark.parametrize("arguments", [("Mail/send",), ("Mail", "--off"), ("A/k/b", "--off")])
 def test_handler_and_settings_are_needed(terminal: Terminal, arguments: tuple[str, ...]) -> None:
     assert terminal.type("limits", "gather", *arguments).code == exit_codes.USAGE

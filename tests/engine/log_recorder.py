@@ -48,6 +48,7 @@ _AS_WRITTEN = (
     "test_attach.py",
     "test_child_blocks.py",
     "test_commands.py::test_state_keys_are_listed_by_prefix",
+    "test_debounce_order.py",
     "test_derived_seeds.py",
     "test_early_signals.py",
     "test_host_waits.py",

@@ -20,6 +20,7 @@ from perdure.core.pool_names import as_name
 from perdure.engine.commands.commands import Command
 from perdure.engine.commands.erasure_commands import ErasePool
 from perdure.engine.erasure import calls_of
+from perdure.engine.invocations.shared_calls import is_debounced
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
@@ -211,7 +212,7 @@ def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLi
         return link
     # A completed invocation no longer records its callers, so infer sharing from its handler.
     rule = search.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
-    is_coalesced = rule is not None and not spec.unique
+    is_coalesced = rule is not None and (not spec.unique or is_debounced(search.store, id))
     is_open = isinstance(row, Scheduled) and bool(row.group)
     if is_coalesced and not (is_open or link.is_spared):
         search.page.warnings.add(

@@ -45,6 +45,8 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     - `until` is when a timer fires.
     - `is_unique` is true if the reason for the wait is that both invocations have the same unique
       key.
+    - `is_debounced` is true if that key is the group of a debounced handler whose runs may not
+      overlap.
     - `is_alternative` is true if this item can end the wait even though the others haven't
       finished, as a timeout does.
     """
@@ -58,6 +60,7 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     until: Given[Time] = UNSET
     is_unique: Given[bool] = UNSET
     is_alternative: Given[bool] = UNSET
+    is_debounced: Given[bool] = UNSET
 
 
 class Waiting(msgspec.Struct, frozen=True):

@@ -33,7 +33,8 @@ from perdure.admin.api.invocations.wait_graph import (
 )
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
-from perdure.engine.tables.invocations import Completed, Invocation
+from perdure.engine.invocations.key_holders import find_predecessor
+from perdure.engine.tables.invocations import Completed, Invocation, Scheduled
 from perdure.node.access.permissions import Permission
 
 # Timeout for following a chain of waiting invocations through other nodes.
@@ -103,6 +104,8 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     remark = describe_other_signals(store, target, start.reason) if start.reason else ""
     remark += describe_unread_signal(store, target, row, start.reason) if start.reason else ""
     actions = actions_on(row, reader.session(target, row), lacks_host)
+    if isinstance(row, Scheduled) and find_predecessor(store, target, row) is not None:
+        actions.remove("start")
     chain, is_partial = Chain([start], [], False), False
     if request.get(LINKS) > _ALONE:
         chain, is_partial = await _find_chain(context, reader, start, row)

@@ -40,6 +40,7 @@ from perdure.core.ids import (
 from perdure.core.limits import INSPECTION_BYTES_MAX
 from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.invocations.journal_view import journal_of
+from perdure.engine.invocations.key_holders import find_predecessor
 from perdure.engine.invocations.rerun_cleanup import awaited_cleanups
 from perdure.engine.tables.invocations import (
     Completed,
@@ -205,7 +206,7 @@ class InvocationReader:
         if not isinstance(row, Scheduled | Inboxed | Completed):
             invocation.is_cancelling = is_cancelling(store, id) or UNSET
         now_ms = self._context.clock.now_ms()
-        predecessor = _predecessor_of(store, id, row) if isinstance(row, Scheduled) else None
+        predecessor = find_predecessor(store, id, row) if isinstance(row, Scheduled) else None
         waiting = _waiting_of(store, id, row, session, self._entries_max)
         invocation.reason = reason_of(
             ReasonInputs(
@@ -288,15 +289,6 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
     gone = sum(store.inbox.get(group, sequence_suffix(position)) is None for position in near)
     index = row.sequence - lock.head + 1 - gone
     return Queue(lock.holder, lock.acquired_at_ms, index, lock.tail - lock.head - gone)
-
-
-def _predecessor_of(store: PartitionStore, id: InvocationId, row: Scheduled) -> InvocationId | None:
-    """Returns the invocation that must finish before ``id`` because both have the same unique key.
-
-    Returns None if ``id`` isn't waiting for such an invocation.
-    """
-    holder = store.unique.get(row.spec.unique) if row.spec.unique else None
-    return holder.invocation if holder is not None and holder.successor == id else None
 
 
 def _waiting_of(

@@ -220,7 +220,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     # The last failure, pause or suspension.
     last_event: Event | None = None
     queue: Queue | None = None
-    # The holder of the unique key that this invocation is waiting for.
+    # The holder of the unique key that this invocation is waiting for, or its previous run.
     predecessor: InvocationId | None = None
     is_predecessor_cancelling: bool = False
     waiting: Waiting = Waiting()
@@ -373,13 +373,23 @@ def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
         return reason
     holder = format_invocation_id(facts.predecessor)
     if row.spec.execute_at_ms > facts.now_ms:
-        reason.sentence += f", or once {holder} has released its unique key"
+        reason.sentence += (
+            f", or once the previous run, {holder}, has finished"
+            if row.group
+            else f", or once {holder} has released its unique key"
+        )
+    elif row.group:
+        text = f"waiting for the previous run, {holder}, to finish"
+        short = "waiting for the previous run"
+        reason = Reason(code="key_held", short=short, sentence=text, since=since)
     else:
         text = f"waiting for its unique key, which {holder} holds"
         if facts.is_predecessor_cancelling:
             text += " until its cleanup has finished"
         reason = Reason(code="key_held", short="unique key is in use", sentence=text, since=since)
-    reason.waits_for = [AwaitedStep(kind="key", invocation=holder, is_unique=True)]
+    awaited = AwaitedStep(kind="key", invocation=holder, is_unique=True)
+    awaited.is_debounced = bool(row.group) or UNSET
+    reason.waits_for = [awaited]
     reason.waits_for_count = 1
     return reason
 

@@ -163,9 +163,11 @@ def describe_circle(links: Sequence[Link]) -> str:
     """Describes a deadlock, and how to resolve it."""
     objects = objects_of(links) or sorted({_name(link) for link in links})
     if len(objects) == 1 and _unique_handlers(links):
+        is_debounced = any(each.is_debounced for link in links for each in _waits_of(link))
+        call = "its own next run" if is_debounced else "a call with its own unique key"
         return (
-            f"{objects[0]} is waiting for a call with its own unique key: cancel one of the "
-            "invocations, and change the code to send that call instead of awaiting it"
+            f"{objects[0]} is waiting for {call}: cancel one of the invocations, and change the "
+            "code to send that call instead of awaiting it"
         )
     advice = _advise_on_cleanup(links)
     if len(objects) == 1:
@@ -290,6 +292,8 @@ def _lead(link: Link, awaited: Link) -> str:
     if isinstance(reason, Reason) and reason.code == "call":
         return reason.introduce(f"waiting for {_name(awaited)}")
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
+        if reason.waits_for[0].is_debounced:
+            return f"waiting for the previous run, {_name(awaited)}"
         if reason.waits_for[0].is_unique:
             return f"waiting for its unique key, held by {_name(awaited)}"
         position = f", position {reason.place}" if reason.place and reason.place > 1 else ""

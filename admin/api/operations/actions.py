@@ -58,6 +58,7 @@ from perdure.engine.commands.commands import (
     Restart,
     Resume,
 )
+from perdure.engine.invocations.key_holders import find_predecessor
 from perdure.engine.tables.invocations import (
     CancelReason,
     Completed,
@@ -207,7 +208,7 @@ async def start(context: Context, target: InvocationId) -> int:
 
     Raises:
         NotFound: The invocation doesn't exist.
-        Conflict: The invocation isn't scheduled.
+        Conflict: The invocation isn't scheduled, or has to wait for another one.
     """
     text = format_invocation_id(target)
     store = context.gateway.store(partition_key_of(target))
@@ -216,6 +217,12 @@ async def start(context: Context, target: InvocationId) -> int:
         raise NotFound(f"there is no invocation {text}")
     if not isinstance(row, Scheduled):
         raise Conflict(f"{text} has already started: only scheduled invocations can be started")
+    if (predecessor := find_predecessor(store, target, row)) is not None:
+        role = "is the previous debounced run" if row.group else "holds its unique key"
+        raise Conflict(
+            f"{text} can't start until {format_invocation_id(predecessor)} has finished. That "
+            f"invocation {role}: wait for it, or cancel it"
+        )
     timer = store.timers.start_key(target, row.spec)
     await context.propose(FireTimers([timer]), partition_key_of(target))
     log.info("admin.invocation.changed", verb="start", id=text)
@@ -598,7 +605,10 @@ def _rejection(target: InvocationId, verb: str, verdict: OperatorResult) -> Perd
                 "start the workflow again instead"
             )
         case OperatorResult.KEY_HELD:
-            return Conflict(f"{text} can't be restarted: another invocation holds its unique key")
+            return Conflict(
+                f"{text} can't be restarted: another invocation holds its unique key, or is an "
+                "unfinished run of its debounced group"
+            )
         case _:
             return Conflict(
                 f"{text} has not started yet: {verb} applies only to invocations that have started"

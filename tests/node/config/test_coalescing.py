@@ -3,11 +3,13 @@
 import pytest
 
 from perdure.core.errors import BadRequest
+from perdure.engine.commands.apply_version import ORDERED_DEBOUNCING
 from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.config.coalescing import (
     CoalescingSettings,
     check_declared,
+    check_supported,
     declared_settings,
     read_settings,
     rules_in_effect,
@@ -55,6 +57,14 @@ def service(*args: object) -> Service:
             CoalescingRow(wait_ms=2_000, count=9, takes_lists=True, by="{key}"),
         ),
         (CoalescingSettings(off=True), CoalescingRow()),
+        (
+            CoalescingSettings(overlap=False),
+            CoalescingRow(wait_ms=3_600_000, prevents_overlap=True),
+        ),
+        (
+            CoalescingSettings(quiet="1s", at_most="2s", overlap=False),
+            CoalescingRow(quiet_ms=1_000, wait_ms=2_000, prevents_overlap=True),
+        ),
     ],
 )
 def test_settings_are_stored_and_shown(settings: CoalescingSettings, stored: CoalescingRow) -> None:
@@ -66,6 +76,8 @@ def test_settings_are_stored_and_shown(settings: CoalescingSettings, stored: Coa
     ("settings", "reason"),
     [
         ({}, "set either"),
+        ({"within": "1s", "overlap": False}, "not to batches"),
+        ({"at_most": "1s", "overlap": False}, "which isn't set"),
         ({"quiet": "1s", "within": "1s"}, "set either"),
         ({"quiet": "1s", "count": 2}, "set either"),
         ({"quiet": "1h 1ms"}, "quiet: the wait must"),
@@ -133,3 +145,10 @@ def test_operators_settings_go_over_those_of_the_code() -> None:
     assert effect() == {"A/run": CoalescingRow(quiet_ms=5_000, wait_ms=60_000)}
     assert effect(A_run=batch) == {"A/run": batch}
     assert effect(A_run=CoalescingRow(), B_run=batch) == {}
+
+
+def test_registration_checks_that_all_nodes_can_prevent_overlap() -> None:
+    needed: list[int] = []
+    for metadata in (QUIET, {"perdure.gather.overlap": "false"}):
+        check_supported([service(metadata)], lambda version, _: needed.append(version))
+    assert needed == [ORDERED_DEBOUNCING]

@@ -9,6 +9,7 @@ import { html } from "./html.js";
 import { may } from "./session.js";
 
 const KINDS = { off: "Off (run every call)", last: "Debounce (last call only)", batch: "Batch (all calls as an array)" };
+const OVERLAP = { allow: "Start anyway", wait: "Wait for it to finish" };
 
 /**
  * An entry in the details of a plain service's handler.
@@ -29,28 +30,32 @@ export function Gathering({ service, handler }) {
 /** @param {any} of  The settings from the admin API, or an empty object. @returns {string} */
 function describe(of) {
   const common = of.by ? `, grouped by ${of.by}` : "";
-  if (of.quiet) return `Debounce${common}: run ${readable(of.quiet)} after the last call, at most ${readable(of.at_most)} after the first`;
+  const order = of.overlap === false ? ", but not before the previous run has finished" : "";
+  if (of.quiet) return `Debounce${common}: run ${readable(of.quiet)} after the last call, at most ${readable(of.at_most)} after the first${order}`;
+  if (order) return `Debounce${common}: run as soon as the previous run has finished`;
   if (of.within) return `Batch up to ${counted(of.count, "call")}${common}: run ${readable(of.within)} after the first call`;
   return KINDS.off;
 }
 
 /** @param {{ of: any, target: string, onClose: () => void, onDone: () => void }} props */
 function GatheringForm({ of, target, onClose, onDone }) {
-  const [kind, setKind] = useState(of.quiet ? KINDS.last : of.within ? KINDS.batch : KINDS.off);
-  const [quiet, setQuiet] = useState(of.quiet ?? "5s");
+  const [kind, setKind] = useState(of.quiet || of.overlap === false ? KINDS.last : of.within ? KINDS.batch : KINDS.off);
+  const [quiet, setQuiet] = useState(of.quiet ?? (of.overlap === false ? "" : "5s"));
+  const [overlap, setOverlap] = useState(of.overlap === false ? OVERLAP.wait : OVERLAP.allow);
   const [atMost, setAtMost] = useState((of.quiet && of.at_most) ?? "1m");
   const [within, setWithin] = useState(of.within ?? "2s");
   const [count, setCount] = useState(String(of.count ?? 100));
   const [by, setBy] = useState(of.by ?? "");
   const settings = {
     [KINDS.off]: { off: true },
-    [KINDS.last]: { quiet, by, at_most: atMost },
+    [KINDS.last]: { quiet, by, at_most: quiet && atMost, ...(overlap === OVERLAP.wait && { overlap: false }) },
     [KINDS.batch]: { within, by, count: Number(count), lists: of.lists ?? false },
   }[kind];
   return html`<${FormDialog} title="Debouncing and batching" button="Save" onSubmit=${() => send("PUT", target, settings).then(onDone)} onClose=${onClose}>
     <${Field} title="Mode" value=${kind} set=${setKind} options=${Object.values(KINDS)} />
-    ${kind === KINDS.last && html`<${Field} title="Quiet period" value=${quiet} set=${setQuiet} required />
-      <${Field} title="Maximum delay" value=${atMost} set=${setAtMost} required />`}
+    ${kind === KINDS.last && html`<${Field} title="Quiet period" value=${quiet} set=${setQuiet} required=${overlap === OVERLAP.allow} />
+      <${Field} title="Maximum delay" value=${atMost} set=${setAtMost} disabled=${!quiet} required />
+      <${Field} title="If the previous run is unfinished" value=${overlap} set=${setOverlap} options=${Object.values(OVERLAP)} />`}
     ${kind === KINDS.batch && html`<${Field} title="Batch window" value=${within} set=${setWithin} required />
       <${Field} title="Maximum batch size" type="number" min="2" max="1000" value=${count} set=${setCount} required />`}
     ${kind !== KINDS.off && html`<${Field} title="Group by" value=${by} set=${setBy} placeholder="all calls, or {input:/customer/id}" />`}

@@ -134,6 +134,20 @@ def newest_write_wins(history: History) -> Verdicts:
             yield all(each.created < written[newer.place] for each in retries), (older, newer)
 
 
+def debounced_runs_take_turns(history: History) -> Verdicts:
+    """With ``overlap=False``, a run starts only after the group's previous run has finished."""
+    calls = {} if history.allows_overlap else history.calls
+    runs = [run for run in history.runs if run.place in calls]
+    runs = [run for run in runs if calls[run.place].target == "debounced"]
+    for older, newer in combinations(runs, 2):
+        is_same_group = calls[older.place].key == calls[newer.place].key
+        if is_same_group and older.invocation != newer.invocation:
+            steps = (each for each in history.world.work if each.invocation == older.invocation)
+            has_finished = history.record(older).completed <= newer.began + 0.001
+            has_stopped = history.has_faults or all(step.ended < newer.began for step in steps)
+            yield has_finished and has_stopped, (older, newer)
+
+
 CHECKS = (
     success_means_booked,
     failure_means_refunded,
@@ -144,6 +158,7 @@ CHECKS = (
     retries_repeat_no_standing_booking,
     refunds_run_in_reverse,
     newest_write_wins,
+    debounced_runs_take_turns,
 )
 
 

@@ -100,6 +100,8 @@ def generate(seed: int) -> s.Scenario:
     stories = [replace(each, actions=(*map(vary, each.actions),)) for each in scenario.stories]
     if dice.random() < 0.15:
         stories.append(generator.leave_calls_behind())
+    if any(story.call.target == "debounced" for story in stories):
+        scenario = replace(scenario, debouncing=dice.choice(get_args(s.Debouncing)))
     return replace(scenario, stories=(*stories,))
 
 

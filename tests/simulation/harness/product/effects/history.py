@@ -33,6 +33,7 @@ class History:
         self.sites, self.calls = self.places.sites, self.places.calls
         self.runs, self.records = [*world.runs.values()], world.records
         self.has_faults = world.has_faults
+        self.allows_overlap = scenario.debouncing == "overlapping"
         self.has_ended = all(record.outcome for record in self.records.values())
         # A partition can be unavailable for as long as a fault lasts.
         self.slack_s = 30 if self.has_faults else SLACK_S

@@ -6,6 +6,7 @@ from math import inf
 from typing import Any
 from unittest.mock import AsyncMock, Mock, patch
 
+from msgspec.structs import replace
 from tests.simulation.harness.product.effects import stories as s
 from tests.simulation.harness.product.effects import tree as t
 from tests.simulation.harness.product.mutations import Mutation
@@ -19,6 +20,7 @@ from perdure.engine.invocations import (
     attempts,
     cancellation,
     children,
+    debounce_order,
     incomplete_sagas,
     journal_commands,
     rerun_cleanup,
@@ -133,6 +135,14 @@ _BOOKINGS = [
         "a bulk retry skips a superseded call",
         patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["superseded"])),
         _two((_BUG, t.Write(3)), (t.Write(4),), target="debounced", key=1),
+    ),
+    Mutation(
+        "debounced-runs-take-turns",
+        "a debounced run waits for the previous one",
+        patch.object(debounce_order, "prevent_overlap", Mock()),
+        replace(
+            _two((t.Sleep(3, 6),), (t.Write(4),), target="debounced", key=1), debouncing="ordered"
+        ),
     ),
 ]
 

@@ -45,7 +45,10 @@ class Player:
         self._scenario, self._backend, self._world = scenario, backend, world
         self._places = Places(scenario)
         self._services = services_for(
-            scenario.suspends_early, scenario.has_lazy_state, scenario.has_sync_handlers
+            scenario.suspends_early,
+            scenario.has_lazy_state,
+            scenario.has_sync_handlers,
+            scenario.debouncing,
         )
         self._number = count(1).__next__
 

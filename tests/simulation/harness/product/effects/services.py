@@ -11,7 +11,7 @@ import msgspec
 from tests.simulation.harness.product.blocking import blocking_if, in_task, make_saga
 from tests.simulation.harness.product.effects import tree as t
 from tests.simulation.harness.product.effects.interpreter import Interpreter, Receipt, Scope
-from tests.simulation.harness.product.effects.stories import inactivity_timeout
+from tests.simulation.harness.product.effects.stories import Debouncing, inactivity_timeout
 from tests.simulation.harness.product.effects.world import Note, Run, World
 
 import perdure
@@ -206,7 +206,9 @@ class DurableInterpreter(Interpreter):
 class Services:
     """A service, an object and a workflow that all run trees."""
 
-    def __init__(self, suspends_early: bool, has_lazy_state: bool, is_sync: bool) -> None:
+    def __init__(
+        self, suspends_early: bool, has_lazy_state: bool, is_sync: bool, debouncing: Debouncing
+    ) -> None:
         options = {
             "inactivity_timeout": inactivity_timeout(suspends_early),
             "retention": RETENTION_S,
@@ -218,7 +220,10 @@ class Services:
         async def run(job: Job) -> Receipt:
             return await DurableInterpreter(self, job).handle()
 
-        @shop.handler(gather=perdure.Gather(quiet="1s", at_most="3s", by="{header:group}"))
+        waits = {} if debouncing == "ordered without quiet" else {"quiet": "1s", "at_most": "3s"}
+        gather = perdure.Gather(**waits, by="{header:group}", overlap=debouncing == "overlapping")
+
+        @shop.handler(gather=gather)
         @blocking_if(is_sync)
         async def debounced(job: Job) -> Receipt:
             return await DurableInterpreter(self, job).handle()
@@ -308,11 +313,16 @@ class Services:
 
 
 @cache
-def services_for(suspends_early: bool, has_lazy_state: bool, is_sync: bool) -> Services:
+def services_for(
+    suspends_early: bool,
+    has_lazy_state: bool,
+    is_sync: bool,
+    debouncing: Debouncing = "overlapping",
+) -> Services:
     """Returns the services with these options. Building them is slow, so they are cached."""
     count = len(declared)
     try:
-        return Services(suspends_early, has_lazy_state, is_sync)
+        return Services(suspends_early, has_lazy_state, is_sync, debouncing)
     finally:
         del declared[count:]  # otherwise, `App()` in other tests would serve these services
 

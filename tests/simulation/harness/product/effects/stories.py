@@ -8,6 +8,8 @@ from tests.simulation.harness.product.scenario import Action, Value
 
 from perdure.sdk.serving.endpoint import AWAITING_ON_DELAY_MS
 
+Debouncing = Literal["overlapping", "ordered", "ordered without quiet"]
+
 
 def inactivity_timeout(suspends_early: bool) -> float:
     """Returns the inactivity timeout of all handlers, in seconds."""
@@ -80,3 +82,4 @@ class Scenario(Value):
     has_lazy_state: bool = False
     retries_before_fix: bool = False
     has_sync_handlers: bool = False
+    debouncing: Debouncing = "overlapping"
