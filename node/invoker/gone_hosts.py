@@ -38,8 +38,8 @@ class GoneHosts:
         self._workers: Workers | None = None
         self._timer = Timer()
 
-    def __contains__(self, host: str) -> bool:
-        return host in self._gone and self._is_missing(host)
+    def __contains__(self, host: object) -> bool:
+        return isinstance(host, str) and host in self._gone and self._is_missing(host)
 
     def watch(self, workers: Workers) -> None:
         """Polls the awaited hosts until there are none. Call this when a wait for a host begins."""

@@ -92,7 +92,7 @@ from perdure.node.invoker.session_states import (
     State,
     Wait,
 )
-from perdure.node.invoker.session_statistics import SessionStatistics, statistics_of
+from perdure.node.invoker.session_statistics import SessionStatistics, label_text, statistics_of
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
 from perdure.node.invoker.unstarted import KnownStarts
@@ -375,7 +375,8 @@ class InvocationSession:
         self._scheduler.on_back_off(self)
 
     def _end_without_host(self, host: str) -> None:
-        store = self.ports.store
+        store, id = self.ports.store, format_invocation_id(self.id)
+        log.warning("invoker.host.gone", id=id, host=host, labels=label_text(store, self.id))
         error = ServiceUnreachable(
             f"host {host} had no worker for longer than invoker.missing-host-timeout"
         )
