@@ -14,6 +14,7 @@ from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.api.workflow_keys import warn_of_empty_key
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.protocol import commands
@@ -340,6 +341,8 @@ class CallOptions(Generic[P, R]):
             _refuse_host(attempt)
         if self._headers and not attempt.start.capabilities.supports_labels and attempt.runs_steps:
             warn_of_call_options(handler, self._headers)
+        if not self._key and handler.kind == "WORKFLOW" and attempt.runs_steps:
+            warn_of_empty_key(handler.service_name)
         definitions = handler._definitions
         called = definitions.choose_for_call(args, kwargs) if definitions else handler
         argument, headers = called.signature.encode(args, kwargs), self._headers

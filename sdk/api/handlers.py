@@ -36,6 +36,7 @@ from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.api.workflow_keys import warn_of_empty_key
 from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.own_log import warn_unsupported
@@ -758,6 +759,8 @@ class Object:
         instance = cls.__new__(cls)
         start, is_writable = invocation.start, handler.kind != "SHARED"
         invocation.holds_lock = handler.kind == "EXCLUSIVE"
+        if not start.key and handler.kind == "WORKFLOW" and invocation.runs_steps:
+            warn_of_empty_key(cls.service_name)  # The caller may not have used the SDK.
         if is_writable and start.run is not None and start.run.retained:
             states: States = RerunStates(invocation, start.run)
         else:

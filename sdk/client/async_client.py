@@ -44,6 +44,7 @@ from perdure.sdk.api.server_options import (
     warn_of_call_options,
 )
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.api.workflow_keys import warn_of_empty_key
 from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.responses import (
     RetriedResponse,
@@ -400,7 +401,8 @@ class Client:
             missing = f"call of {name}/{declared.name} with the idempotency key {idempotency_key!r}"
             if declared.kind == "WORKFLOW":
                 missing = f"workflow {service} with the key {key!r}"
-            raise TerminalError(f"there is no {missing}", code=404) from error
+            text = f"there is no {missing}, or its result has expired"
+            raise TerminalError(text, code=404) from error
         return started
 
     def list(self, **filters: "Unpack[Filters]") -> "Selection":
@@ -806,6 +808,8 @@ class ClientCall:
         self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool
     ) -> tuple[Codec, bytes]:
         handler, key = target_of(target)
+        if not key and handler.kind == "WORKFLOW":
+            warn_of_empty_key(handler.service_name)
         body, headers = self._encode(handler, handler.signature.encode(args, kwargs))
         idempotency_key = None  # a single-use workflow is already deduplicated by its key
         if handler.kind != "WORKFLOW" or handler.service.service_options.reusable:
