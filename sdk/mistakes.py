@@ -16,11 +16,14 @@ reported = set[str]()
 """The warnings so far. Each test starts with an empty set."""
 
 
-def warn_of_mistake(text: str) -> None:
-    """Logs a warning once, however many invocations repeat the mistake."""
+def warn_of_mistake(text: str, *, invocation: str = "") -> None:
+    """Logs a warning once, however many invocations repeat the mistake.
+
+    Pass ``invocation`` if the reader needs an example to look up.
+    """
     if text not in reported and len(reported) < _REPORTED_MAX:
         reported.add(text)
-        _log.warning(MISTAKE_FORMAT, text)
+        _log.warning(MISTAKE_FORMAT, f"{invocation}: {text}" if invocation else text)
 
 
 @contextmanager

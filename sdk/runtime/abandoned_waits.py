@@ -40,6 +40,13 @@ class IdleWait(NamedTuple):
         """True if the handler has returned to the wait since ``track_reading`` was called."""
         return getattr(self.holder, "is_read", False)
 
+    @property
+    def is_lost(self) -> bool:
+        """True if the wait has a result that nothing has used. A task may use its own signal."""
+        holder = self.holder
+        is_own_code = isinstance(holder, asyncio.Task) and is_users(_file_of(holder))
+        return not (self.is_read or is_own_code)
+
     def track_reading(self) -> None:
         if not isinstance(self.holder, _ReadTracker):
             add_mixin(self.holder, _ReadTracker)
@@ -78,6 +85,11 @@ def report_unread(attempt: "HandlerAttempt", taker: IdleWait, later: DurableFutu
     _log.warning("%s: %s", attempt.description, text)
     if attempt.start.capabilities.stores_unread_signals:
         attempt.journal.send(MessageType.UNREAD_SIGNAL, text.encode(errors="backslashreplace"))
+
+
+def _file_of(task: "asyncio.Task[Any]") -> str:
+    code = getattr(task.get_coro(), "cr_code", None)
+    return code.co_filename if code is not None else "<unknown>"
 
 
 def _is_listener(holder: "asyncio.Future[Any]") -> bool:

@@ -63,6 +63,7 @@ from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
 from perdure.sdk.runtime.unfinished_calls import cancel_unfinished_calls
+from perdure.sdk.runtime.unread_signals import warn_of_unread_signals
 from perdure.sdk.runtime.waiting import (
     Condition,
     encode_suspension,
@@ -810,6 +811,8 @@ class HandlerAttempt:
             self.loop.has_handler_ended = True
             if self.loop.tasks:
                 warn_of_dropped_tasks(self.loop, task)
+            if self.signals.has_received or self.journal.notifications:
+                warn_of_unread_signals(self)
             if self.journal.arguments is not None:
                 warn_of_changed_arguments(self.start.name, self.journal.arguments)
         if self.run.next_declaration is not None:

@@ -31,6 +31,7 @@ class SignalInbox(msgspec.Struct):
     consumed: dict[str, int] = {}  # how many signals of each name have been given to a future
     contested: set[int | str] = set()  # a wait has begun behind another one, or an unread signal
     _unread: dict[int | str, deque[IdleWait]] = {}  # they were idle when their signals arrived
+    has_received: bool = False
     _warned: set[int | str] = set()
     _reported: set[int | str] = set()
 
@@ -42,6 +43,18 @@ class SignalInbox(msgspec.Struct):
             for name, futures in self.waiting.items()
             if not all(future.done() for future in futures)
         ]
+
+    @property
+    def unread(self) -> list[int | str]:
+        """The signals that no future has taken, or whose future the handler has never looked at.
+
+        Those that ``report_abandoned`` has reported are left out.
+        """
+        names = [name for name, notifications in self._early.items() if notifications]
+        names += [
+            name for name, waits in self._unread.items() if any(each.is_lost for each in waits)
+        ]
+        return [name for name in names if name not in self._reported]
 
     def expect(self, future: DurableFuture[Any], read: Read) -> None:
         """Registers ``future`` to receive the next signal that matches ``future.signal``.
@@ -61,6 +74,7 @@ class SignalInbox(msgspec.Struct):
 
     def deliver(self, name: int | str, notification: Notification) -> None:
         """Resolves the oldest future that waits for a signal, or buffers the signal."""
+        self.has_received = True
         futures = self.waiting.get(name)
         while futures:
             future = futures.popleft()

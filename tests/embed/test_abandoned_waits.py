@@ -126,6 +126,7 @@ def test_unread_signal_is_logged_and_delivery_is_unchanged(durable, caplog, hand
     assert re.search(f"{run.id}: {LINE} waits for signal 'bell'.*hasn't been read", message)
 
 
+@pytest.mark.warns("ended without reading the signal")
 def test_diagnosis_reports_an_unread_signal(durable):
     with guard.paused():
         run = durable.run(abandon, "future")

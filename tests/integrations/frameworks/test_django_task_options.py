@@ -374,6 +374,7 @@ async def use_async_client() -> str:
     return (await started.describe()).handler + await aclient.call(call_tomorrow)
 
 
+@pytest.mark.warns("without reading the signal 'unused'")
 @pytest.mark.parametrize("is_async_test", [False, True])
 def test_tasks_use_the_clients(durable, durable_async, is_async_test):
     durable.serve(callers)
