@@ -1021,7 +1021,7 @@ def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
 
 @invariant(
     "A tenant's invocations start, and retry their steps, no faster than the rate limit of its "
-    "pool allows.",
+    "pool allows, even if you resume many at once.",
     _without_faults,
 )
 def pools_limit_rates(history: History) -> Verdicts:
@@ -1034,9 +1034,9 @@ def pools_limit_rates(history: History) -> Verdicts:
             if site.call.target == "metered" and not site.call.is_shared
         ]
         starts = _first_entries(history, *sites)
-        # Resuming a paused invocation retries its step without waiting for the rate limit.
-        unpaused = [site for site in sites if not history.requests(site, "pause")]
-        invocations = {event.invocation for event in _first_entries(history, *unpaused)}
+        if history.find(Kind.UPGRADED):  # the previous apply version doesn't count a resume
+            sites = [site for site in sites if not history.requests(site, "pause", "resume")]
+        invocations = {event.invocation for event in _first_entries(history, *sites)}
         retries = [each for each in history.find(Kind.RETRIED) if each.invocation in invocations]
         starts = sorted([*starts, *retries], key=lambda event: event.at)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):

@@ -591,6 +591,15 @@ _DECLARATIONS = [
         _three_metered_calls(s.Work(2, seconds=4, in_background=True), s.Work(3, is_flaky=True)),
     ),
     Mutation(
+        "pools-limit-rates",
+        "resuming a paused invocation counts towards the rate",
+        patch.object(pools, "RATE_LIMITED_RESUMES", float("inf")),
+        _scenario(
+            s.Call(1, "metered", (s.Work(2, is_flaky=True),)),
+            *(s.Start(copies=3), s.Bulk("pause", after=1), s.Bulk("resume", after=1)),
+        ),
+    ),
+    Mutation(
         "backfills-run-in-turn",
         "the deadline of a queued run begins when it starts",
         patch.object(schedules, "_postpone_deadline", lambda call, _: call),
