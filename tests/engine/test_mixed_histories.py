@@ -25,7 +25,12 @@ from perdure.core.ids import (
     partition_key_of,
     partition_of,
 )
-from perdure.engine.commands.apply_version import APPLY_VERSION, LABELS, VERSIONS
+from perdure.engine.commands.apply_version import (
+    APPLY_VERSION,
+    LABELS,
+    ORDERED_DEBOUNCING,
+    VERSIONS,
+)
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     AdoptRules,
@@ -226,6 +231,9 @@ class History:
             gather = dice.choice(_GATHERS if may_gather and not target.key else _GATHERS[2:])
             group = gather.group + f"{target.text()}{scope}".encode()
             gather = replace(gather, group=group, repeatable_ms=dice.choice((0, 1000)))
+            version = min(each.store.apply_version for each in self.harness.partitions)
+            if gather.quiet_ms and version >= ORDERED_DEBOUNCING and dice.random() < 0.7:
+                gather = replace(gather, quiet_ms=dice.choice((0, 200)), prevents_overlap=True)
             place = scope or target.key or group.hex()
         is_repeated = gather is not None and gather.on_conflict and gather.repeatable_ms
         uuid = dice.getrandbits(128)
