@@ -3,10 +3,14 @@
 Output is batched and written once per event loop iteration. Backpressure works in both directions:
 reading pauses while listeners have too much unprocessed data, and writers check ``is_writable``.
 Pings detect unresponsive peers, and idle connections are closed.
+
+Every stream gets its last event, whatever fails. An exception in the codec or in a listener aborts
+the connection, which fails the remaining streams. The codec's exceptions never reach a listener.
 """
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from perdure.core import limits
@@ -26,6 +30,7 @@ from perdure.web.codec_interface import (
     Writable,
     describe_code,
 )
+from perdure.web.notifications import notify_all
 from perdure.web.read_coalescing import ReadRests
 from perdure.web.request_stream import RequestStream, StreamFailure
 from perdure.web.socket_options import acknowledgement_of, configure, do_nothing, is_host_alive
@@ -35,6 +40,7 @@ if TYPE_CHECKING:  # Imported lazily, because only clusters need it.
 
 _KEEP_ALIVE_JITTER = 0.2
 _REFUSED_STREAM = 7
+_INTERNAL_ERROR = "the connection was dropped after an internal error: see the log"
 # While reads fill its buffer of 256 kB, uvloop makes up to 32 in a row. With TLS, we get less.
 _FULL_READ_BYTES = 200_000
 
@@ -71,7 +77,7 @@ class ClientConnection(asyncio.Protocol):
         self.opened_count = 0
         self.sent_bytes = 0
         self.received_bytes = 0
-        self._resets = 0
+        self._reset_streams: set[int] = set()  # by either side, even after a complete response
         self._idle_since = self._loop.time()
         self._read_count = 0  # the loop's clock is too coarse to order reads and pings
         self._timer: asyncio.TimerHandle | None = None
@@ -113,17 +119,24 @@ class ClientConnection(asyncio.Protocol):
         return (
             self.is_closed
             or self.opened_count >= self._limits.requests_per_connection_max
-            or self._resets >= limits.RESETS_PER_CONNECTION_MAX
+            or len(self._reset_streams) >= limits.RESETS_PER_CONNECTION_MAX
             or not self.codec.is_reusable()
         )
 
     def open(self, stream: RequestStream, authority: bytes) -> None:
         method, target, headers = stream.head
+        if self.is_closed:
+            self._loop.call_soon(stream.fail, StreamFailure("refused", self.close_reason))
+            return
         try:
             number = self.codec.open(method, target, authority, headers)
         except ValueError as error:
             failure = StreamFailure("broken", f"the request can't be sent: {error}")
             self._loop.call_soon(stream.fail, failure)  # the caller doesn't have the stream yet
+            return
+        except Exception as error:  # bulkhead: only this connection is affected
+            self._on_codec_failed(error)
+            self._loop.call_soon(stream.fail, StreamFailure("refused", self.close_reason))
             return
         self._streams[number] = stream
         self.opened_count += 1
@@ -136,17 +149,23 @@ class ClientConnection(asyncio.Protocol):
     # --- Called by streams ----------------------------------------------------------------------
 
     def send(self, number: int, data: bytes) -> None:
-        self.codec.send(number, data)
+        try:  # This is too frequent to go through ``_call_codec``.
+            self.codec.send(number, data)
+        except Exception as error:  # bulkhead: only this connection is affected
+            self._on_codec_failed(error)
         if not self._is_flush_due:
             self._schedule_flush()
 
     def send_at_once(self, number: int, data: bytes) -> None:
         """Like ``send``, but the data is handed to the transport before this returns."""
-        self.codec.send(number, data)
+        try:
+            self.codec.send(number, data)
+        except Exception as error:  # bulkhead: only this connection is affected
+            self._on_codec_failed(error)
         self._flush()
 
     def end(self, number: int) -> None:
-        self.codec.end(number)
+        self._call_codec(self.codec.end, number)
         if not self._is_flush_due:
             self._schedule_flush()
 
@@ -154,13 +173,12 @@ class ClientConnection(asyncio.Protocol):
         if self._streams.pop(stream.number, None) is None:
             return
         self._blocked.pop(stream.number, None)
-        self._resets += 1
         self._idle_since = self._loop.time()
-        self.codec.reset(stream.number)
+        self._send_reset(stream.number)
         self._release(stream)
         if self.codec.http_version == "HTTP/1.1":
             self._abort()
-        else:
+        elif not self.is_closed:
             self._schedule_flush()
             self._on_capacity(self)
 
@@ -201,7 +219,11 @@ class ClientConnection(asyncio.Protocol):
         self.is_responsive = True
         self.received_bytes += len(data)
         sent_before = self.sent_bytes
-        self._handle(self.codec.receive(data))
+        try:
+            self._handle(self.codec.receive(data))
+        except BaseException:
+            self.drop(_INTERNAL_ERROR)  # The remaining events are lost.
+            raise
         if self._rests is not None and self._rests.is_due(self._streams):
             self._rest(self._limits.read_rest_ms)
         elif len(data) >= _FULL_READ_BYTES:
@@ -229,9 +251,11 @@ class ClientConnection(asyncio.Protocol):
             self._delivery_deadline.stop()
         if exc is not None:
             self.close_reason = str(exc)
-        self._fail_streams(StreamFailure("lost", self.close_reason))
-        self._transport = None
-        self._on_closed(self)
+        try:
+            self._fail_streams(StreamFailure("lost", self.close_reason))
+        finally:
+            self._transport = None
+            self._on_closed(self)
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
@@ -242,9 +266,7 @@ class ClientConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Closes the connection, and fails its open streams."""
-        self.is_closed = True
-        self._fail_streams(StreamFailure("lost", "the connection was closed"))
-        self._close_transport()
+        self._close_with(StreamFailure("lost", "the connection was closed"))
 
     @property
     def is_reading(self) -> bool:
@@ -338,45 +360,40 @@ class ClientConnection(asyncio.Protocol):
 
     def _on_end(self, event: End) -> None:
         number = event.stream
-        stream = self._streams.pop(number, None)
+        stream = self._streams.get(number)
         if stream is None:
             return
         stream.trailers = event.trailers
-        self._blocked.pop(number, None)
         if self.codec.pending_bytes(number):
-            self.codec.reset(number)  # the peer doesn't need the rest of the request
+            self._send_reset(number)  # the peer doesn't need the rest of the request
         elif not stream.is_ended:
-            self.codec.end(number)
-        self._release(stream)
+            self._call_codec(self.codec.end, number)
         self._idle_since = self._loop.time()
-        stream.listener.on_end()
+        self._blocked.pop(number, None)
+        del self._streams[number]  # Until here, a failure leaves it to ``connection_lost``.
+        try:
+            self._release(stream)
+        finally:
+            stream.listener.on_end()
 
     def _on_reset(self, event: Reset) -> None:
-        stream = self._streams.pop(event.stream, None)
-        if stream is None:
+        self._reset_streams.add(event.stream)
+        if event.stream not in self._streams:
             return
-        self._resets += 1
-        self._blocked.pop(event.stream, None)
         self._idle_since = self._loop.time()
-        self._release(stream)
         kind = "refused" if event.code == _REFUSED_STREAM else "lost"
         message = f"the peer reset the stream ({describe_code(event.code)})"
-        stream.listener.on_failed(StreamFailure(kind, message))
+        self._fail_stream(StreamFailure(kind, message), event.stream)
 
     def _on_goaway(self, event: GoAway) -> None:
         reason = "the peer is closing the connection"
         if event.code:
             reason += f" because of an error ({describe_code(event.code)})"
         for number in [number for number in self._streams if number > event.last_stream]:
-            stream = self._streams.pop(number)
-            self._blocked.pop(number, None)
-            self._release(stream)
-            stream.listener.on_failed(StreamFailure("refused", reason))
+            self._fail_stream(StreamFailure("refused", reason), number)
         if event.code:  # no response follows, and the peer may take long to close
-            self.is_closed = True
             self.close_reason = reason
-            self._fail_streams(StreamFailure("lost", reason))
-            self._close_transport()
+            self._close_with(StreamFailure("lost", reason))
             return
         # Some peers drop even the streams that their GOAWAY accepts, as Hypercorn does at its
         # request limit. A ping detects this: such a peer closes the connection instead of
@@ -385,10 +402,32 @@ class ClientConnection(asyncio.Protocol):
             self._expect_response()
 
     def _on_broken(self, event: Broken) -> None:
-        self.is_closed = True
         self.close_reason = f"the peer sent invalid HTTP: {event.reason}"
-        self._fail_streams(StreamFailure("broken", self.close_reason))
-        self._close_transport()
+        self._close_with(StreamFailure("broken", self.close_reason))
+
+    def _close_with(self, failure: StreamFailure) -> None:
+        self.is_closed = True
+        try:
+            self._fail_streams(failure)
+        finally:
+            self._close_transport()
+
+    def _send_reset(self, number: int) -> None:
+        self._reset_streams.add(number)
+        self._call_codec(self.codec.reset, number)
+
+    def _call_codec(self, method: Callable[[int], None], number: int) -> None:
+        try:
+            method(number)
+        except Exception as error:  # bulkhead: only this connection is affected
+            self._on_codec_failed(error)
+
+    def _on_codec_failed(self, error: Exception) -> None:
+        """Reports a bug in the codec or in our use of it, and aborts the connection."""
+        if not self.is_closed:
+            context = {"message": "the HTTP codec failed", "transport": self._transport}
+            self._loop.call_exception_handler({**context, "exception": error})
+            self.drop(_INTERNAL_ERROR)
 
     def _release(self, stream: RequestStream) -> None:
         if left := stream.finish():
@@ -404,7 +443,7 @@ class ClientConnection(asyncio.Protocol):
         for number in list(self.codec.held):
             stream = self._streams.get(number)
             if stream is None or stream.may_resume is None or stream.may_resume():
-                self.codec.resume(number)
+                self._call_codec(self.codec.resume, number)
             else:
                 is_denied = True
         if is_denied and self._resume_timer is None:
@@ -425,10 +464,16 @@ class ClientConnection(asyncio.Protocol):
                     stream.listener.on_writable()
 
     def _fail_streams(self, failure: StreamFailure) -> None:
-        streams, self._streams = self._streams, {}
-        self._blocked.clear()
-        for stream in streams.values():
+        notify_all(list(self._streams), partial(self._fail_stream, failure))
+
+    def _fail_stream(self, failure: StreamFailure, number: int) -> None:
+        stream = self._streams.pop(number, None)
+        if stream is None:
+            return  # Another stream's listener has reset it.
+        self._blocked.pop(number, None)
+        try:
             self._release(stream)
+        finally:
             stream.listener.on_failed(failure)
 
     def _schedule_flush(self) -> None:
@@ -540,5 +585,7 @@ class ClientConnection(asyncio.Protocol):
             f"no response to a ping within {self._limits.keep_alive_timeout_ms} ms: the service's "
             "event loop is blocked by synchronous code, or its machine can't be reached"
         )
-        self._fail_streams(StreamFailure("lost", reason))
-        self._abort()
+        try:
+            self._fail_streams(StreamFailure("lost", reason))
+        finally:
+            self._abort()

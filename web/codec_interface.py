@@ -232,6 +232,11 @@ class ServerCodec(Protocol):
 
     http_version: str
 
+    @property
+    def reset_count(self) -> int:
+        """The number of streams that either side has reset, which is always 0 in HTTP/1."""
+        ...
+
     def start(self) -> None:
         """Queues the connection preface, if the protocol has one."""
         ...

@@ -1,6 +1,7 @@
 """An HTTP/2 codec based on ``h2``, which is pure Python and slow, but mature."""
 
 from collections.abc import Collection
+from contextlib import suppress
 
 import h2.config
 import h2.connection
@@ -80,14 +81,7 @@ class _Http2:
             h2.config.H2Configuration(client_side=is_client, header_encoding=None)
         )
         self._connection.state_machine = _StateMachine()
-        self._connection.local_settings = h2.settings.Settings(
-            client=is_client,
-            initial_values={
-                h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
-                h2.settings.SettingCodes.MAX_CONCURRENT_STREAMS: streams_max,
-                h2.settings.SettingCodes.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
-            },
-        )
+        self._connection.local_settings = _settings(is_client, streams_max)
         self._send_buffers: dict[int, SendBuffer] = {}
         self._output: list[bytes] = []
         self._is_broken = False
@@ -95,8 +89,13 @@ class _Http2:
         self._has_settings = False
 
     def start(self) -> None:
-        self._connection.initiate_connection()
-        self._connection.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+        connection = self._connection
+        connection.initiate_connection()
+        connection.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+        # h2 closes the connection if its stream limit is exceeded, even by a client that can't have
+        # seen the limit yet. A lower limit is therefore only advertised, as it is with zttp.
+        is_client = connection.config.client_side
+        connection.local_settings = _settings(is_client, STREAMS_PER_CONNECTION_MAX)
 
     def pending_bytes(self, stream: int) -> int:
         buffer = self._send_buffers.get(stream)
@@ -132,6 +131,12 @@ class _Http2:
 
     def _on_sent(self, stream: int) -> None:
         """Called once the last byte of a stream has been passed to h2."""
+
+    def _reset(self, stream: int, code: h2.errors.ErrorCodes) -> None:
+        # h2 parses a whole read before we see its events, so the stream may be closed already.
+        if not self._is_broken:
+            with suppress(h2.exceptions.StreamClosedError):
+                self._connection.reset_stream(stream, code)
 
     def _receive(self, data: bytes, events: list[Event]) -> list[h2.events.Event]:
         if not data or self._is_broken:
@@ -198,6 +203,7 @@ class Client(_Http2):
 
     def open(self, method: bytes, target: bytes, authority: bytes, headers: Headers) -> int:
         check_fields(headers)
+        _check_request(target, authority, headers)
         stream = self._connection.get_next_available_stream_id()
         pseudo = [
             (b":method", method),
@@ -207,7 +213,10 @@ class Client(_Http2):
         ]
         fields = [*pseudo, *headers]
         check_size(fields, self._connection.remote_settings.max_header_list_size)
-        self._connection.send_headers(stream, fields)
+        try:
+            self._connection.send_headers(stream, fields)
+        except h2.exceptions.TooManyStreamsError as error:
+            raise ValueError(str(error)) from error
         self._send_buffers[stream] = SendBuffer()
         self._open.add(stream)
         return stream
@@ -235,7 +244,7 @@ class Client(_Http2):
     def reset(self, stream: int) -> None:
         if stream in self._open:
             self._remove_stream(stream)
-            self._connection.reset_stream(stream, h2.errors.ErrorCodes.CANCEL)
+            self._reset(stream, h2.errors.ErrorCodes.CANCEL)
 
     def receive(self, data: bytes) -> list[Event]:
         events: list[Event] = []
@@ -273,7 +282,8 @@ class Client(_Http2):
         return not self._is_going_away and not self._is_broken
 
     def ping(self) -> bool:
-        self._connection.ping(_PING_DATA)
+        if not self._is_broken:
+            self._connection.ping(_PING_DATA)
         return True
 
     def _go_away(self, last_stream: int) -> None:
@@ -307,9 +317,13 @@ class Server(_Http2):
         self._open: set[int] = set()
         self._receiving: set[int] = set()
         self._highest = 0
-        self._resets = 0
+        self._reset_streams: set[int] = set()
         self._is_shutting_down = False
         self._has_sent_final_goaway = False
+
+    @property
+    def reset_count(self) -> int:
+        return len(self._reset_streams)
 
     def receive(self, data: bytes) -> list[Event]:
         events: list[Event] = []
@@ -330,9 +344,7 @@ class Server(_Http2):
                     if event.stream_id in self._open:
                         self._remove_stream(event.stream_id)
                         events.append(Reset(event.stream_id, int(event.error_code)))
-                    self._resets += 1
-                    if self._resets >= RESETS_PER_CONNECTION_MAX:
-                        self.shut_down()
+                    self._count_reset(event.stream_id)
                 case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
                     self._send_all_buffered()
                 case h2.events.PingAckReceived():
@@ -384,7 +396,8 @@ class Server(_Http2):
     def abort_response(self, stream: int) -> bool:
         if stream in self._open:
             self._remove_stream(stream)
-            self._connection.reset_stream(stream, h2.errors.ErrorCodes.INTERNAL_ERROR)
+            self._reset(stream, h2.errors.ErrorCodes.INTERNAL_ERROR)
+            self._count_reset(stream)
         return False
 
     def unsent_bytes(self) -> int:
@@ -405,16 +418,26 @@ class Server(_Http2):
 
     def _begin(self, event: h2.events.RequestReceived, events: list[Event]) -> None:
         if self._has_sent_final_goaway:
-            self._connection.reset_stream(event.stream_id, h2.errors.ErrorCodes.REFUSED_STREAM)
+            self._reset(event.stream_id, h2.errors.ErrorCodes.REFUSED_STREAM)
             return
         self._highest = event.stream_id
         self._open.add(event.stream_id)
         self._receiving.add(event.stream_id)
         if _size(event) > HEADER_LIST_BYTES_MAX:
             body = rejection_body(HEAD_TOO_LARGE)
-            self.respond(event.stream_id, HEAD_TOO_LARGE.status, [JSON_TYPE], body)
+            try:
+                self.respond(event.stream_id, HEAD_TOO_LARGE.status, [JSON_TYPE], body)
+            except h2.exceptions.ProtocolError:  # the client has already reset it
+                self._remove_stream(event.stream_id)
         else:
             events.append(_request(event))
+
+    def _count_reset(self, stream: int) -> None:
+        """Retires the connection before either side's library can mistake resets for a flood."""
+        if len(self._reset_streams) < RESETS_PER_CONNECTION_MAX:
+            self._reset_streams.add(stream)
+        if len(self._reset_streams) == RESETS_PER_CONNECTION_MAX:
+            self.shut_down()
 
     def _send_final_goaway(self) -> None:
         if not self._has_sent_final_goaway:
@@ -437,13 +460,40 @@ class Server(_Http2):
     def _on_sent(self, stream: int) -> None:
         if stream in self._receiving:
             # We responded before the request was complete, so tell the client to stop sending.
-            self._connection.reset_stream(stream, h2.errors.ErrorCodes.NO_ERROR)
+            self._reset(stream, h2.errors.ErrorCodes.NO_ERROR)
+            self._count_reset(stream)
         self._remove_stream(stream)
 
     def _remove_stream(self, stream: int) -> None:
         super()._remove_stream(stream)
         self._open.discard(stream)
         self._receiving.discard(stream)
+
+
+def _settings(is_client: bool, streams_max: int) -> h2.settings.Settings:
+    codes = h2.settings.SettingCodes
+    values = {
+        codes.ENABLE_PUSH: 0,
+        codes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
+        codes.MAX_CONCURRENT_STREAMS: streams_max,
+        codes.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
+    }
+    return h2.settings.Settings(client=is_client, initial_values=values)
+
+
+def _check_request(target: bytes, authority: bytes, headers: Headers) -> None:
+    """Raises ``ValueError`` for a request that h2 would reject.
+
+    h2 validates headers while it compresses them, so a rejection would corrupt the connection.
+    """
+    if not target:
+        raise ValueError("the path is empty")
+    for name, value in headers:
+        name, value = name.strip().lower(), value.strip()
+        if name == b"host" and value != authority:
+            raise ValueError("the Host header conflicts with the address")
+        if name[:1] in (b"", b":") or (name == b"te" and value.lower() != b"trailers"):
+            raise ValueError(f"HTTP/2 doesn't allow the header {name.decode('latin-1')!r}")
 
 
 def _size(event: h2.events.RequestReceived) -> int:

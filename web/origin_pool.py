@@ -17,6 +17,7 @@ from perdure.web.client_limits import ClientLimits
 from perdure.web.client_tls import ClientTls
 from perdure.web.codec_interface import ClientCodec
 from perdure.web.name_resolution import Resolve
+from perdure.web.notifications import notify_all
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 
 CodecFactory = Callable[[str, bool], ClientCodec]
@@ -305,8 +306,7 @@ class Pool:
 
     def _fail_waiting(self, failure: StreamFailure) -> None:
         failed, self._waiting = self._waiting, deque()
-        for stream, _ in failed:
-            stream.fail(failure)
+        notify_all(failed, lambda waiting: waiting[0].fail(failure))
 
 
 def _statistics_of(connection: ClientConnection, lost: int = 0) -> ClientStatistics:

@@ -26,6 +26,7 @@ from perdure.web.codec_interface import (
 from perdure.web.codec_selection import detect_version
 from perdure.web.error_responses import http1_rejection
 from perdure.web.exchange import Exchange
+from perdure.web.notifications import notify_all
 from perdure.web.request_bodies import IncomingBodies
 from perdure.web.server_state import ServerState
 from perdure.web.socket_options import acknowledge, configure, dont_delay, reset_on_close
@@ -64,7 +65,7 @@ class ServerConnection(asyncio.Protocol):
         self.incoming = IncomingBodies(server)
         self.exchanges: dict[int, Exchange] = {}
         self.streaming: dict[int, Exchange] = {}
-        self.request_count = self.reset_count = self.read_count = 0
+        self.request_count = self.read_count = 0
         self._blocked: set[int] = set()
         self._deferred_events: list[Event] = []
         self._is_handling = False
@@ -89,6 +90,11 @@ class ServerConnection(asyncio.Protocol):
     def may_get_streams(self) -> bool:
         """True if HTTP/2 requests may still arrive, as they can for a while after ``drain``."""
         return self.is_http2 and self._transport is not None and not self._is_lingering
+
+    @property
+    def reset_count(self) -> int:
+        """The number of streams that either side has reset."""
+        return self._codec.reset_count if self._codec is not None else 0
 
     @property
     def is_reading(self) -> bool:
@@ -129,7 +135,11 @@ class ServerConnection(asyncio.Protocol):
             codec.start()
         if not self.is_http2:
             self._on_http1_bytes(len(data))
-        self._handle(codec.receive(data))
+        try:
+            self._handle(codec.receive(data))
+        except BaseException:
+            self.abort()  # The remaining events are lost.
+            raise
         if (self.incoming or self._head_since is not None) and self._transport is not None:
             acknowledge(self._transport)  # Nagle's algorithm may be delaying the remainder.
         if self._is_write_paused:
@@ -146,8 +156,10 @@ class ServerConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
-        self._release()
-        self._server.remove(self)
+        try:
+            self._release()
+        finally:
+            self._server.remove(self)
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
@@ -271,7 +283,6 @@ class ServerConnection(asyncio.Protocol):
         if not self._remove_streamed(stream) or self._codec is None or self._transport is None:
             return
         self._server.aborted_count += 1
-        self.reset_count += 1
         if self._codec.abort_response(stream):
             reset_on_close(self._transport)
             self.abort()
@@ -420,7 +431,6 @@ class ServerConnection(asyncio.Protocol):
     def _on_rare_event(self, event: Event) -> None:
         match event:
             case Reset():
-                self.reset_count += 1
                 self.incoming.remove(event.stream)
                 exchange = self.exchanges.pop(event.stream, None)
                 self._remove_streamed(event.stream)
@@ -494,8 +504,7 @@ class ServerConnection(asyncio.Protocol):
         exchanges, self.exchanges = self.exchanges, {}
         self.streaming.clear()
         self._blocked.clear()
-        for exchange in exchanges.values():
-            exchange.disconnect()
+        notify_all(exchanges.values(), Exchange.disconnect)
 
     def _update_reading(self) -> None:
         """Pauses or resumes reading to apply backpressure.

@@ -138,6 +138,7 @@ class Server:
     """An HTTP/1.x server codec. It handles one request at a time, each with a new stream id."""
 
     http_version = "HTTP/1.1"
+    reset_count = 0
 
     def __init__(self) -> None:
         self._connection = zttp.Connection(zttp.SERVER)

@@ -42,6 +42,7 @@ _REFUSED_STREAM = 7
 _CANCEL = 8
 _ENHANCE_YOUR_CALM = 11
 _STREAM_MAX = 2**31 - 1
+_SETTING_ENABLE_PUSH = 2
 _SETTING_MAX_CONCURRENT_STREAMS = 3
 _SETTING_INITIAL_WINDOW_SIZE = 4
 _SETTING_MAX_HEADER_LIST_SIZE = 6
@@ -72,7 +73,7 @@ class _Http2:
         self._streams: dict[int, zttp.Stream] = {}
         self._send_buffers: dict[int, SendBuffer] = {}
         self._output: list[bytes] = []
-        self._opening_frames = _opening_frames(streams_max)
+        self._opening_frames = _opening_frames(role, streams_max)
 
     def start(self) -> None:
         self._connection.initiate_connection()
@@ -134,6 +135,13 @@ class _Http2:
     def pending_bytes(self, stream: int) -> int:
         buffer = self._send_buffers.get(stream) if self._send_buffers else None
         return buffer.size if buffer is not None else 0
+
+    def _find_dropped_streams(self) -> list[int]:
+        """Returns the streams that zttp dropped without an event when its parser failed.
+
+        zttp would reject writes to them, which the events before the failure may still prompt.
+        """
+        return [stream for stream, handle in self._streams.items() if handle.send_window is None]
 
     def _send_ping(self, data: bytes = _PING_DATA) -> None:
         self._output.append(self._connection.data_to_send() + _PING_HEADER + data)
@@ -223,6 +231,8 @@ class Client(_Http2):
                     case _:
                         self._translate(event, events)
         except zttp.ProtocolError as error:
+            for stream in self._find_dropped_streams():
+                self._remove_stream(stream)
             _merge_chunks(chunks, events)
             events.append(broken(error))
             return events
@@ -293,11 +303,15 @@ class Server(_Http2):
         super().__init__(zttp.SERVER, streams_max)
         self._responding: set[int] = set()  # streams whose response has begun
         self._receiving: set[int] = set()
-        self._resets = 0
+        self._reset_streams: set[int] = set()
         self._last_stream = 0
         self._is_deaf = False  # True once the parser has failed and input must be ignored.
         self._is_shutting_down = False
         self._has_sent_final_goaway = False
+
+    @property
+    def reset_count(self) -> int:
+        return len(self._reset_streams)
 
     def receive(self, data: bytes) -> list[Event]:
         if self._is_deaf:
@@ -326,6 +340,9 @@ class Server(_Http2):
                     case _:
                         self._translate(event, events)
         except zttp.ProtocolError as error:
+            for stream in self._find_dropped_streams():
+                self._remove_stream(stream)
+                events.append(Reset(stream, _CANCEL))
             if not self._reject_head(events):
                 events.append(broken(error))
             return events
@@ -371,6 +388,7 @@ class Server(_Http2):
     def abort_response(self, stream: int) -> bool:
         if (handle := self._streams.get(stream)) is not None:
             handle.reset(_INTERNAL_ERROR)
+            self._count_reset(stream)
             self._remove_stream(stream)
         return False
 
@@ -396,9 +414,7 @@ class Server(_Http2):
                 if event.stream_id in self._streams:
                     self._remove_stream(event.stream_id)
                     events.append(Reset(event.stream_id, event.error_code))
-                self._resets += 1
-                if self._resets >= RESETS_PER_CONNECTION_MAX:
-                    self.shut_down()
+                self._count_reset(event.stream_id)
             case zttp.Ping():
                 if event.ack and event.data == _PING_DATA and self._is_shutting_down:
                     self._send_final_goaway()
@@ -449,6 +465,13 @@ class Server(_Http2):
             events.append(Reset(incomplete, _REFUSED_STREAM))
         return True
 
+    def _count_reset(self, stream: int) -> None:
+        """Retires the connection before either side's library can mistake resets for a flood."""
+        if len(self._reset_streams) < RESETS_PER_CONNECTION_MAX:
+            self._reset_streams.add(stream)
+        if len(self._reset_streams) == RESETS_PER_CONNECTION_MAX:
+            self.shut_down()
+
     def _send_final_goaway(self) -> None:
         if not self._has_sent_final_goaway:
             self._has_sent_final_goaway = True
@@ -458,6 +481,7 @@ class Server(_Http2):
         if stream in self._receiving:
             # We responded before the request was complete, so tell the client to stop sending.
             self._streams[stream].reset(_NO_ERROR)
+            self._count_reset(stream)
         self._remove_stream(stream)
 
     def _remove_stream(self, stream: int) -> None:
@@ -468,7 +492,7 @@ class Server(_Http2):
         self._receiving.discard(stream)
 
 
-def _opening_frames(streams_max: int | None = None) -> bytes:
+def _opening_frames(role: int, streams_max: int | None) -> bytes:
     """Returns the SETTINGS and WINDOW_UPDATE frames to send after zttp's own preface.
 
     zttp advertises 64 KiB windows, which limits a distant peer to 64 KiB per round trip. It does
@@ -476,6 +500,8 @@ def _opening_frames(streams_max: int | None = None) -> bytes:
     concurrent streams.
     """
     settings = _SETTING_INITIAL_WINDOW_SIZE.to_bytes(2) + STREAM_WINDOW_BYTES.to_bytes(4)
+    if role == zttp.CLIENT:  # zttp treats a pushed response as an error, but doesn't forbid it.
+        settings += _SETTING_ENABLE_PUSH.to_bytes(2) + bytes(4)
     if streams_max is not None:
         settings += _SETTING_MAX_CONCURRENT_STREAMS.to_bytes(2) + streams_max.to_bytes(4)
     return len(settings).to_bytes(3) + b"\x04" + bytes(5) + settings + _WINDOW_UPDATE

@@ -22,6 +22,8 @@ UNIMPLEMENTED = 12
 UNAVAILABLE = 14
 UNAUTHENTICATED = 16
 
+# Percent-encoded, a longer status message could exceed the client's header size limit.
+_MESSAGE_CHARACTERS_MAX = 4_000
 _TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
@@ -34,6 +36,7 @@ def trailers(status: int, message: str = "") -> Headers:
     """Returns the HTTP/2 trailers that end a gRPC response with the given status code."""
     headers: Headers = [(b"grpc-status", b"%d" % status)]
     if message:
+        message = message[:_MESSAGE_CHARACTERS_MAX]
         headers.append((b"grpc-message", quote(message, safe=" !#$&'()*+,/:;=?@[]").encode()))
     return headers
 

@@ -165,8 +165,8 @@ class GrpcNetwork:
         request, left = _Request(address), loop.create_future()
 
         def on_closed(_: ClientConnection) -> None:
-            request.stream.close()
             _resolve(left)
+            request.stream.close()
 
         codec = make_client_codec(_CODEC, "HTTP/2.0", self._certificates is not None)
         bounds = ClientLimits(is_peer_delaying=False)
@@ -286,8 +286,8 @@ class _Stream:
     def close(self) -> None:
         if not self._is_closed:
             self._is_closed = True
+            _resolve(self._readable)  # Do this first, so that the reader wakes up in any case.
             self._call.end(trailers(OK))
-            _resolve(self._readable)
 
     # --- Events ---------------------------------------------------------------------------------
 
@@ -344,11 +344,11 @@ class _Request:
     def end(self, trailers: Headers) -> None:
         if self._transport is None:
             return  # connecting has failed
-        self._request.end()
-        self._connection.close()
         # Let buffered data drain, but don't wait forever for a peer that isn't reading.
         loop = asyncio.get_running_loop()
         loop.call_later(FABRIC_LINGER_MS / 1000, self._transport.abort)
+        self._request.end()
+        self._connection.close()
 
     # --- StreamListener -------------------------------------------------------------------------
 

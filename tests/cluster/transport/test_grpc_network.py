@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from typing import Any
 
 import grpc
@@ -23,6 +24,8 @@ from tests.cluster.transport.fabric_harness import (
     on_tls,
     peer,
 )
+from tests.support.injected_failures import FailurePoint
+from tests.support.polling import until
 from tests.support.ports import free_port
 from tests.web.loopback import silent_endpoint
 
@@ -31,6 +34,7 @@ from perdure.cluster.protocol.log_messages import GetSegmentStates
 from perdure.cluster.transport import legacy_protocol
 from perdure.cluster.transport.authentication import NODE_NAME, DerivedCertificates
 from perdure.cluster.transport.certificates import make_certificates
+from perdure.cluster.transport.grpc_framing import OK, trailers
 from perdure.cluster.transport.grpc_network import CONNECT, GrpcNetwork
 from perdure.cluster.transport.interface import Respond
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream
@@ -104,6 +108,40 @@ def test_dial_fails_if_the_node_closes_the_connection_at_once(
         assert unhandled == []
 
     run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_dialler", [False, True])
+def test_reader_wakes_up_although_closing_fails_at_any_point(is_dialler: bool) -> None:
+    """A session fails its pending requests when its reader returns."""
+
+    async def scenario() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
+        network, accepted = network_at(), list[FrameStream]()
+        address = await network.listen(StreamListener(accepted.append))
+        async with asyncio.timeout(_DEADLINE_SECONDS):
+            for index in count():
+                dialled = await network.connect(address)
+                await until(lambda: bool(accepted))
+                served = accepted.pop()
+                stream = dialled if is_dialler else served
+                reading = asyncio.ensure_future(stream.read())
+                await asyncio.sleep(0)
+                point = FailurePoint(index, lambda code: "/web/" in code.co_filename)
+                with point.armed():
+                    stream.close()
+                assert await reading is None
+                dialled.close()
+                if not point.function:
+                    break
+            await network.aclose()
+
+    uvloop.run(scenario())
+
+
+def test_status_message_fits_the_header_size_limit() -> None:
+    (_, (_, message)) = trailers(OK, "\N{FIRE}" * 100_000)
+    assert len(message) < limits.HEADER_LIST_BYTES_MAX
 
 
 def _resolve_to(monkeypatch: pytest.MonkeyPatch, *hosts: str) -> None:
