@@ -8,14 +8,17 @@ The ``Run`` command that starts a step is held back briefly. This doesn't delay 
 waits only for the step's result to be recorded. A quick step's command and result can then share
 one record and one sync. If the node dies before the record is written, the service runs the step
 again, as for any missing result.
+
+An exception in an attempt's callback may be no more than logged, for example if a connection has
+made the call. Every callback is therefore ``_guarded``, so that the attempt still ends.
 """
 
 import asyncio
 import re
 from collections.abc import Callable
 from enum import IntEnum
-from functools import partial
-from typing import TYPE_CHECKING
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote
 
 from perdure.core.errors import (
@@ -89,6 +92,22 @@ _STREAM_FRAMES_HEADER = (stream_frames.HEADER.encode(), stream_frames.VERSION.en
 
 _UNRESERVED = re.compile(r"[\w.~-]*", re.ASCII)
 
+_Callback = TypeVar("_Callback", bound=Callable[..., None])
+
+
+def _guarded(callback: _Callback) -> _Callback:
+    """Makes an exception in a method of ``AttemptStream`` abort the attempt, and then propagate."""
+
+    @wraps(callback)
+    def call(attempt: "AttemptStream", *args: Any) -> None:
+        try:
+            callback(attempt, *args)
+        except Exception:  # bulkhead: it is raised again
+            attempt.abandon()
+            raise
+
+    return cast(_Callback, call)
+
 
 class Phase(IntEnum):
     """The state of an attempt's stream. It only moves forward, and may skip phases."""
@@ -115,6 +134,7 @@ class AttemptStream:
         "_in_flight",
         "_inactivity_ms",
         "_is_bidirectional",
+        "_is_handed_over",
         "_is_pumping",
         "_is_suspending_early",
         "_journal_length",
@@ -177,7 +197,8 @@ class AttemptStream:
         self._asked_to_end_at = self._opened
         self._limiter = session.ports.limiters.of(route)
         self._held_effects: list[Effect] = []
-        self._stream: Stream
+        self._stream: Stream = CLOSED_STREAM
+        self._is_handed_over = False  # the session has taken charge of what follows the attempt
         self._on_settled: Callable[[], None] | None = None
         self.delivered = 0
         self.reserved_steps: tuple[int, ...] = ()  # marked by the previous attempt for this one
@@ -207,6 +228,7 @@ class AttemptStream:
 
     # --- Requests -------------------------------------------------------------------------------
 
+    @_guarded
     def open(self, step_report: bytes | None = None) -> None:
         """Opens the HTTP request and starts replaying the journal to the service.
 
@@ -360,6 +382,7 @@ class AttemptStream:
         if protocol.cursor >= limit and not self._is_bidirectional:
             self._half_close()
 
+    @_guarded
     def _continue_pump(self) -> None:
         self._is_pumping = False
         self.pump()
@@ -403,11 +426,29 @@ class AttemptStream:
         is_current = isinstance(row, Invoked) and row.session == self._row.session
         invariant(not is_current, "journals are dense", id=self.session.id, index=index)
 
+    @_guarded
     def abort(self) -> None:
         if self._phase is not Phase.CLOSED:
             self._phase = Phase.DRAINING
             self._stream.reset()
             self._on_closed()
+
+    def abandon(self) -> None:
+        """Ends the attempt after an exception, which may have interrupted it at any point.
+
+        This happens in a separate callback, so that a further exception stops the node.
+        """
+        self._phase = max(self._phase, Phase.DRAINING)
+        self._loop.call_soon(self._finish_abandoned)
+
+    def _finish_abandoned(self) -> None:
+        try:
+            if self._phase is not Phase.CLOSED:
+                self._stream.reset()
+        finally:
+            self._on_closed()
+            if not self._is_handed_over:
+                self.session.abort_attempt()
 
     def stop_for_pause(self) -> None:
         """Winds the attempt down without shortening its timeouts, because its handler is paused.
@@ -456,9 +497,10 @@ class AttemptStream:
         This replaces any earlier callback.
         """
         if self.is_settled:
-            callback()
+            self._report_settled(callback)
         else:
             self._on_settled = callback
+        self._is_handed_over = True
 
     def arm_timer(self) -> None:
         """Starts the timer that enforces the inactivity and abort timeouts.
@@ -473,6 +515,7 @@ class AttemptStream:
 
     # --- Stream events ----------------------------------------------------------------------------
 
+    @_guarded
     def on_response(self, status: int, headers: Headers) -> None:
         self._has_response = True
         self._mark_active()
@@ -492,6 +535,7 @@ class AttemptStream:
         if failed is not None:
             self._terminate(failed, [])
 
+    @_guarded
     def on_body(self, data: bytes) -> None:
         # Bytes are reported as consumed only once their effects are in the log. That is the
         # backpressure which stops a service from sending faster than the log can write.
@@ -545,12 +589,14 @@ class AttemptStream:
         else:
             self._propose(effects, flags, size)
 
+    @_guarded
     def on_end(self) -> None:
         failed = self.protocol.on_end() if self._phase < Phase.DRAINING else None
         if failed is not None:
             self._terminate(failed, [])
         self._on_closed()
 
+    @_guarded
     def on_failed(self, failure: StreamFailure) -> None:
         if self._phase < Phase.DRAINING:
             error = ServiceUnreachable(failure.message)
@@ -562,6 +608,7 @@ class AttemptStream:
             )
         self._on_closed()
 
+    @_guarded
     def on_writable(self) -> None:
         self.pump()
 
@@ -652,10 +699,16 @@ class AttemptStream:
 
     def _publish(self, publication: ReceivedPublication, size: int) -> None:
         assert self._stream_writers is not None
+        in_flight = self._in_flight
         self._in_flight += 1
         on_stored = partial(self._on_published, publication, size)
-        self._stream_writers.publish(publication.content, on_stored)
+        try:
+            self._stream_writers.publish(publication.content, on_stored)
+        except Exception:  # bulkhead: it is raised again, and no outcome will follow
+            self._in_flight = min(self._in_flight, in_flight)
+            raise
 
+    @_guarded
     def _on_published(self, publication: ReceivedPublication, size: int, is_stored: bool) -> None:
         self._in_flight -= 1
         if self._phase is not Phase.CLOSED:
@@ -672,12 +725,11 @@ class AttemptStream:
 
         ``size`` is the number of response bytes that the effects were parsed from.
         """
-        self._in_flight += 1
         done = partial(self._on_recorded, effects, flags, size)
         if not self.session.propose(effects, done):
-            self._in_flight -= 1
             self.session.abort_attempt()
             return False
+        self._in_flight += 1
         # Counted now, because a later failure may be handled before the record is applied.
         self.session.retry_state.on_progress(self.protocol.has_commands)
         if self.protocol.has_calls:
@@ -705,6 +757,7 @@ class AttemptStream:
         self._held_bytes = 0
         return held, size
 
+    @_guarded
     def _check_held(self) -> None:
         """Proposes the effects held back for batching once they have waited long enough.
 
@@ -742,7 +795,9 @@ class AttemptStream:
         if self.protocol.has_commands and not isinstance(terminal, Failed):
             self.session.retry_state.on_progress(has_commands=True)
         self.session.finish_attempt(terminal, effects)
+        self._is_handed_over = True
 
+    @_guarded
     def _on_recorded(
         self, effects: list[Effect], flags: list[bool], size: int, outcome: Outcome
     ) -> None:
@@ -786,6 +841,7 @@ class AttemptStream:
             self.delivered = self.protocol.cursor
             self._stream.end()
 
+    @_guarded
     def _on_drain_timeout(self) -> None:
         self._timer = None
         if self._phase is not Phase.CLOSED:
@@ -797,22 +853,32 @@ class AttemptStream:
         self._limiter.mark_idle(self)
         if self._unfinished_bytes:
             self.session.reserve_buffer(0)
+            self._unfinished_bytes = 0
         for timer in (self._timer, self._hold_timer):
             if timer is not None:
                 timer.cancel()
         self._check_settled()
 
+    def _report_settled(self, callback: Callable[[], None]) -> None:
+        self._on_settled = None
+        try:
+            callback()
+        except Exception as error:  # bulkhead: a connection must not swallow this
+            # Only a restart can repair the invoker's own state, so this stops the node.
+            context = {"message": "the invoker failed after an attempt", "exception": error}
+            self._loop.call_exception_handler(context)
+
     def _check_settled(self) -> None:
         if self._phase is not Phase.CLOSED or self._in_flight:
             return
-        on_settled, self._on_settled = self._on_settled, None
-        if on_settled is not None:
-            on_settled()
+        if self._on_settled is not None:
+            self._report_settled(self._on_settled)
         # These refer back to this object. Breaking the cycles frees it without the garbage
         # collector.
         self._timer = self._hold_timer = None
         self._stream = CLOSED_STREAM
 
+    @_guarded
     def _check_time(self) -> None:
         """Enforces the inactivity and abort timeouts, and schedules the next check.
 

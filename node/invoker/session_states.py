@@ -41,11 +41,13 @@ class Running(msgspec.Struct):
     def close(self, end: AttemptEnd, last_failure: "Failed | None") -> None:
         """Releases the attempt's resources, and reports its end to metrics and traces."""
         attempt, ports = self.attempt, self.attempt.session.ports
-        if self.permits is not None:
-            self.permits.close()
-        if self.worker_slot is not None:
-            slots, worker = self.worker_slot
-            slots.on_end(worker, attempt.session)
+        try:
+            if self.permits is not None:
+                self.permits.close()
+        finally:
+            if self.worker_slot is not None:
+                slots, worker = self.worker_slot
+                slots.on_end(worker, attempt.session)
         ports.attempt_stats.end(end, ports.clock.monotonic() - attempt.started)
         if attempt.trace is not None:
             failed = last_failure if end in FAILURES else None
