@@ -4,28 +4,42 @@ Other inputs aren't checked by their sender, because the handler may run another
 code, and a rejection affects nobody else.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Protocol
 
 from perdure.proto.runs import REFUSED_INPUT
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.serialization.json_text import join_items, split_items
+from perdure.sdk.serialization.signature import Signature
 
 if TYPE_CHECKING:
-    from perdure.sdk.api.handlers import Handler
+    from perdure.sdk.api.handler_options import HandlerOptions
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 _BAD_REQUEST = 400
 _INDEXES_LISTED_MAX = 100  # keeps a failure's message readable
 
 
-def is_batch(handler: "Handler[..., Any]") -> bool:
+class _Callee(Protocol):
+    """The parts of a handler that describe its input."""
+
+    @property
+    def service_name(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def options(self) -> "HandlerOptions": ...
+    @property
+    def signature(self) -> Signature: ...
+
+
+def is_batch(handler: _Callee) -> bool:
     """Returns whether a handler declares that it receives the items of several calls."""
     gather = handler.options.gather
     return gather is not None and bool(gather.within or gather.count)
 
 
-def check_input(handler: "Handler[..., Any]", content: bytes) -> None:
+def check_input(handler: _Callee, content: bytes) -> None:
     """Checks a client's serialized input, if the handler batches its calls.
 
     Raises:
@@ -36,7 +50,7 @@ def check_input(handler: "Handler[..., Any]", content: bytes) -> None:
 
 
 def record_refusal(
-    attempt: "HandlerAttempt", handler: "Handler[..., Any]", content: bytes
+    attempt: "HandlerAttempt", handler: _Callee, content: bytes
 ) -> TerminalError | None:
     """Returns the error that takes the place of a handler's call, or None if it may be made.
 
@@ -59,7 +73,7 @@ def record_refusal(
     return TerminalError(attempt.payloads.decode(stored).decode(), code=_BAD_REQUEST)
 
 
-def advise_on_batch(handler: "Handler[..., Any]", invocation_id: str, payload: bytes) -> str:
+def advise_on_batch(handler: _Callee, invocation_id: str, payload: bytes) -> str:
     """Names the invalid items of a rejected input, and explains how to resend the others.
 
     Returns "" unless the input is a batch that contains such items.
@@ -82,22 +96,22 @@ def advise_on_batch(handler: "Handler[..., Any]", invocation_id: str, payload: b
     )
 
 
-def _find_hidden(attempt: "HandlerAttempt", handler: "Handler[..., Any]", content: bytes) -> str:
+def _find_hidden(attempt: "HandlerAttempt", handler: _Callee, content: bytes) -> str:
     with attempt.loop.hidden():  # a replay skips the check, so validators must leave no trace
         return _find_refusal(handler, content)
 
 
-def _find_refusal(handler: "Handler[..., Any]", content: bytes) -> str:
+def _find_refusal(handler: _Callee, content: bytes) -> str:
     problem = _find_problem(handler, content)
     return problem and f"{problem}. {_describe(handler)}"
 
 
-def _describe(handler: "Handler[..., Any]") -> str:
+def _describe(handler: _Callee) -> str:
     name = f"{handler.service_name}/{handler.name}"
     return f"The input wasn't sent, because it would fail a whole batch of {name}"
 
 
-def _find_problem(handler: "Handler[..., Any]", content: bytes) -> str:
+def _find_problem(handler: _Callee, content: bytes) -> str:
     """Returns why the handler would reject a serialized input, or "" if it wouldn't."""
     try:
         handler.signature.decode(content)
