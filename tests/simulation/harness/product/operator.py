@@ -131,10 +131,7 @@ class Operator:
         """Performs an action of a story."""
         with self.request(story.call.token):
             match action:
-                # In bulk, each input would get its own idempotency key.
-                case s.Start(copies, True) if not (
-                    story.call.is_idempotent or story.call.target == "workflow"
-                ):
+                case s.Start(copies, True) if story.call.target != "workflow":
                     await self._send_many(story, copies)
                 case s.Start(copies):
                     await asyncio.gather(*(self._send(story) for _ in range(copies)))
@@ -176,8 +173,12 @@ class Operator:
         target, options, argument = self._program.prepare(story.call, story.tenant)
         for _ in range(copies):
             self.ledger.record(Kind.SENDING, token)
+        # The copies share the story's idempotency key, as they would in single sends.
+        shared = options.pop("idempotency_key", None)
+        key = None if shared is None else lambda _: shared
         try:
-            handles = await self.client.using(**options).send_many(target, [argument] * copies)
+            call = self.client.using(**options)
+            handles = await call.send_many(target, [argument] * copies, key=key)
             ids: Sequence[str | None] = [started.id for started in handles]
         except SendsRefused as refusal:
             ids = refusal.ids
