@@ -401,8 +401,7 @@ class Client:
             missing = f"call of {name}/{declared.name} with the idempotency key {idempotency_key!r}"
             if declared.kind == "WORKFLOW":
                 missing = f"workflow {service} with the key {key!r}"
-            text = f"there is no {missing}, or its result has expired"
-            raise TerminalError(text, code=404) from error
+            raise TerminalError(f"there is no {missing}, or it has expired", code=404) from error
         return started
 
     def list(self, **filters: "Unpack[Filters]") -> "Selection":
