@@ -441,7 +441,7 @@ class _Generator:
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(s.Disrupt(after=self._pause()))
         if self._has("backfill"):
-            actions.append(s.Backfill(dice.randint(1, 3), after=self._pause()))
+            actions.append(s.Backfill(dice.randint(1, 3), dice.random() < 0.5, after=self._pause()))
         dice.shuffle(actions)
         return tuple(actions)
 

@@ -90,14 +90,15 @@ class Operator:
             match action:
                 case s.Deploy():
                     await self._deploy(action)
-                case s.Backfill(runs):
+                case s.Backfill(runs, is_forced):
                     period = {
                         "from": "2010-01-01T00:00:00Z",
                         "to": f"{2010 + runs}-01-01T00:00:00Z",
                     }
                     path = f"/perdure/schedules/{quote(SCHEDULE, safe='')}/backfill"
-                    response = await self.admin("POST", path, period)
+                    response = await self.admin("POST", path, {**period, "force": is_forced})
                     self.ledger.record(Kind.BACKFILLED, detail=len(response["runs"]))
+                    await self.admin("POST", path, period)
                 case s.Disrupt():
                     self.ledger.record(Kind.DISRUPTING)
                     await self.backend.disrupt()

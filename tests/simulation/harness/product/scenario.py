@@ -255,9 +255,10 @@ class Deploy(Action):
 
 
 class Backfill(Action):
-    """Backfills past runs of the program's schedule."""
+    """Backfills past runs of the program's schedule, and then repeats the request without force."""
 
     runs: int = 1
+    is_forced: bool = False
 
 
 class PauseService(Action):
