@@ -68,6 +68,13 @@ _OPTIONS = (
         f"[default: {WorkerOptions().grace_s:g}]",
     ),
     click.option(
+        "--finish-sticky",
+        is_flag=True,
+        callback=lambda _, __, value: value or None,
+        help="Let sticky invocations finish during the grace period, unless they are in a long "
+        "wait.",
+    ),
+    click.option(
         "--max-invocations",
         metavar="N",
         type=click.IntRange(1),
@@ -86,6 +93,7 @@ _FOR_PROGRAMS = (
     "replace",
     "concurrency",
     "grace",
+    "finish_sticky",
     "max_invocations",
     "max_memory",
 )
@@ -110,6 +118,7 @@ def program_options(command: Callable[..., int | None]) -> Callable[..., int | N
             os.environ[CONCURRENCY_VARIABLE] = str(given["concurrency"])  # the workers inherit it
         worker = WorkerOptions(
             grace_s=WorkerOptions().grace_s if given["grace"] is None else given["grace"],
+            finishes_sticky=bool(given["finish_sticky"]),
             only=given["only"] or (),
             invocations_max=given["max_invocations"],
             memory_bytes_max=given["max_memory"],

@@ -22,6 +22,7 @@ from perdure.node.invoker.long_journals import LongJournals
 from perdure.node.invoker.poison_detection import PoisonDetector
 from perdure.node.invoker.receive_budget import ReceiveBudget
 from perdure.node.invoker.retries import RetryState
+from perdure.node.invoker.sticky_reviews import StickyReviews
 from perdure.node.invoker.waits import ReadWaits
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.callee import Resolver
@@ -164,6 +165,7 @@ class Workers(Protocol):
     """The workers that run handlers for this node. See node/workers/workers.py."""
 
     suspects: PoisonDetector
+    sticky: StickyReviews
 
     def serve(self, route: Route) -> bool:
         """Returns True if the route is served by workers rather than by a service endpoint."""

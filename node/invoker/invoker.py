@@ -51,6 +51,7 @@ from perdure.node.invoker.session_statistics import (
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
+from perdure.node.invoker.stopping_workers import StoppingWorkers
 from perdure.node.invoker.unstarted import KnownStarts
 from perdure.node.invoker.waits import Waits, read_waits
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
@@ -107,10 +108,13 @@ class Invoker:
     ) -> None:
         """Creates an invoker. ``is_own`` tests whether an invocation belongs to this partition."""
         self._ports = ports
-        self._owners = None
+        self._owners = self._stopping = None
         if workers is not None:
             self._owners = StepOwners(
                 workers, ports.store, ports.fence, is_own, self._running_on, self._on_claimed
+            )
+            self._stopping = StoppingWorkers(
+                ports, workers, is_own, self.session_of, self._on_claimed
             )
         self._slots = SlotPool(slots)
         self._session_slots = SlotPool(slots + BACKING_OFF_MAX)
@@ -153,8 +157,9 @@ class Invoker:
         the status ``Invoked`` are loaded from the tables. ``leader_seen_at_ms`` is the time of the
         previous leader's last record.
         """
-        if self._owners is not None:
+        if self._owners is not None and self._stopping is not None:
             self._owners.take_over()
+            self._stopping.start()
         self._took_over_at_ms = self._ports.clock.now_ms()
         self._takeover_lsn = self._ports.store.applied_lsn
         self._leader_seen_at_ms = leader_seen_at_ms
@@ -491,8 +496,9 @@ class Invoker:
     def stop(self) -> None:
         """Aborts all attempts when this node shuts down or loses leadership."""
         self._is_stopped = True
-        if self._owners is not None:
+        if self._owners is not None and self._stopping is not None:
             self._owners.stop()
+            self._stopping.stop()
         self._backlog.clear()
         self._missing.clear()
         self._paused_scan.stop()
@@ -659,6 +665,7 @@ class Invoker:
 
         The session starts even if no slot is free, because the worker keeps step results only for a
         limited time. Waiting for a slot could lose the results and force the steps to run again.
+        The same goes for a stopping worker that is waiting to finish a sticky invocation.
         """
         if not self._is_held and invocation not in self._sessions:
             self._run(self._backlog.queue_of(invocation, row), invocation, row.session, row)

@@ -4,7 +4,8 @@ The first matching rule applies:
 
 1. If a worker is still running the invocation's steps, the attempt goes to that worker.
 2. An invocation that is suspected of crashing workers (a suspect) gets an isolated worker.
-3. A sticky invocation, which is bound to one host, gets a worker on that host.
+3. A sticky invocation, which is bound to one host, gets a worker on that host. As a last resort,
+   that is a stopping worker that has offered to finish it.
 4. Any other attempt gets a worker with a free slot.
 """
 
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from perdure.core.errors import AbortTimeout, HandlerFailed, ServiceUnreachable
 from perdure.core.host_names import normalize_host
 from perdure.core.ids import format_invocation_id
+from perdure.core.limits import CONNECTED_RETURN_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import STICKY_HOSTS
@@ -38,6 +40,7 @@ from perdure.node.invoker.attempt_protocol import Behavior, Failed, fail
 from perdure.node.invoker.attempt_stats import AttemptEnd
 from perdure.node.invoker.cancellation import has_pending_cancel
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
+from perdure.node.invoker.interfaces import WorkerState
 from perdure.node.invoker.poison_detection import CrashHistory, IsolatedWorker, RunPermit
 from perdure.node.invoker.priority import rank_of
 from perdure.node.invoker.route_choice import route_to_worker, routes_among
@@ -446,12 +449,28 @@ class WorkerPlacement(Placement):
             if route.deployment_id not in session.incompatible:
                 plan.route, plan.version, plan.host = route, version, host
                 return True
+        if (finisher := self._find_finisher(host)) and (
+            session.rejoin_pools() or self._start_on_worker(plan, finisher)
+        ):
+            return False
         missing_host = "" if routes else host
         if missing_host and is_in_pooled_queue(session.ports.store, session.id):
             session.record_and_retry(AwaitHost(releases_slots=not self._was_interrupted(row)))
         else:
             session.wait_for_worker(row, partial(workers.wait_for_host, host), missing_host)
         return False
+
+    def _find_finisher(self, host: str) -> Worker | None:
+        """Returns a stopping worker on ``host`` that has offered to finish the invocation."""
+        session, workers = self._session, self._owners.workers
+        for worker in workers.sticky.finishers_of(session.id):
+            if (
+                normalize_host(worker.machine) == normalize_host(host)
+                and worker.deployment not in session.incompatible
+                and workers.state_of(worker, CONNECTED_RETURN_MS) is WorkerState.PRESENT
+            ):
+                return worker
+        return None
 
     def _was_interrupted(self, row: Invoked) -> bool:
         """Returns whether the invocation was running when its host went missing.

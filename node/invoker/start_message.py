@@ -126,6 +126,8 @@ def _add_extensions(
         start.declared_input = declared
     if step_report is not None:
         start.step_report = step_report
+        if row.progress.host:
+            start.is_sticky = True
     if capabilities.attempt_counts:
         steps = row.progress.steps if step_report is None else None
         start.attempts_report = b"" if steps is None else steps.report

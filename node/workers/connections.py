@@ -146,6 +146,10 @@ class ConnectedWorkers:
         """Returns whether a request can be sent to a worker now."""
         return any(each.has_capacity() for each in self._connections.get(id, ()))
 
+    def is_draining(self, id: str) -> bool:
+        """Returns whether a worker's latest connection takes only requests addressed to it."""
+        return any(each.is_draining for each in self._connections.get(id, [])[-1:])
+
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
         """Returns the IDs of the workers that should receive a deployment's new requests.
 

@@ -31,9 +31,11 @@ from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
 from perdure.node.invoker.poison_detection import IsolatedWorker, PoisonDetector
+from perdure.node.invoker.sticky_reviews import StickyReviews
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Catalogue, Route, locate
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
+from perdure.proto.sticky_work import STICKY_PATH
 from perdure.proto.supervision import (
     FREEZE_LIMIT_PATH,
     ISOLATE_PATH,
@@ -74,6 +76,7 @@ class Workers:
         self.processes: ConnectedWorkers | None = None
         self.is_node_dead: Callable[[int], bool] = lambda node: False
         self.suspects = PoisonDetector(self._isolate)
+        self.sticky = StickyReviews()
         self._client = client
         self._catalogue = catalogue
         self._clock = clock
@@ -203,6 +206,8 @@ class Workers:
         self._absent_since.pop(id, None)
         self._run(self._request_claims(id, self._subscribers))
         self._run(self._send_freeze_limit(id))
+        if self.processes is not None and self.processes.is_draining(id):
+            self._poll_sticky(self.describe(id, ""))
         self._track_slots(id)
         self._wake()
         for host in (normalize_host(self.describe(id, "").machine), ""):
@@ -243,6 +248,18 @@ class Workers:
             return decode_free(response.body) if response.status == 200 else {}  # 0.5.0 answers 404
         except msgspec.DecodeError:
             return {}
+
+    def _poll_sticky(self, worker: Worker) -> None:
+        def send(method: str, body: bytes) -> "asyncio.Task[bytes | None]":
+            return self._run(self._request_sticky(worker, method, body))
+
+        self._run(self.sticky.poll(worker, send))
+
+    async def _request_sticky(self, worker: Worker, method: str, body: bytes) -> bytes | None:
+        response = await self._request(worker, method, STICKY_PATH, body)
+        if isinstance(response, StreamFailure) or response.status != 200:
+            return None
+        return response.body
 
     async def _send_freeze_limit(self, id: str) -> None:
         """Tells a worker how long it may be unresponsive before being replaced.

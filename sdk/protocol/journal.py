@@ -83,6 +83,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     marked_steps: bytes = b""  # the steps whose reserved starts belong to this attempt
     needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
     is_unique: bool = False
+    is_sticky: bool = False  # the invocation is already bound to this worker's host
     new_code_delay_ms: int = 0  # 0 if the invocation may not wait for a deploy
     last_accepted: int = 0  # the last command whose changed arguments an operator has accepted
     attempts_report: bytes | None = None  # None if the server doesn't store step attempts
@@ -664,6 +665,7 @@ def _read_start(payload: bytes) -> Start:
         marked_steps=found.get(1050, b""),
         needs_retry_permit=1040 in found,
         is_unique=1031 in found,
+        is_sticky=1150 in found,
         new_code_delay_ms=found.get(1097, 0),
         last_accepted=found.get(1090, 0),
         attempts_report=found.get(1032),

@@ -86,6 +86,8 @@ def run(arguments: Sequence[str]) -> int:
         return _fail("--only needs --connect")
     if options.ready_address is not None and options.connect is None:
         return _fail("--ready-address needs --connect")
+    if options.finish_sticky and options.connect is None:
+        return _fail("--finish-sticky needs --connect")
     if options.zone is not None:
         if options.connect is None:
             return _fail("--zone needs --connect")
@@ -231,6 +233,13 @@ def _add_worker_options(parser: argparse.ArgumentParser) -> None:
         help="grace period in seconds for running steps to finish after SIGTERM",
     )
     parser.add_argument(
+        "--finish-sticky",
+        action="store_true",
+        default=None,
+        help="with --connect: let sticky invocations finish during the grace period, unless they "
+        "are in a long wait",
+    )
+    parser.add_argument(
         "--max-invocations",
         metavar="N",
         type=_at_least(int, 1),
@@ -320,6 +329,7 @@ def _is_recycled(options: argparse.Namespace) -> bool:
 def _worker_options(options: argparse.Namespace) -> WorkerOptions:
     return WorkerOptions(
         grace_s=options.grace,
+        finishes_sticky=bool(options.finish_sticky),
         only=tuple(options.only or ()),
         invocations_max=options.max_invocations,
         memory_bytes_max=options.max_memory,
@@ -419,6 +429,7 @@ async def _serve_connected(options: argparse.Namespace, link: SupervisorLink | N
         only=select_services(app, options.only or ()),
     )
     stopped, endpoint = _watch_signals(), _make_endpoint(app, options)
+    endpoint.finishes_sticky = bool(options.finish_sticky)
     if options.lifeline is not None:
         asyncio.get_running_loop().add_reader(options.lifeline, stopped.set)
 
@@ -451,6 +462,7 @@ async def _serve_connected(options: argparse.Namespace, link: SupervisorLink | N
 def _isolated_command(options: argparse.Namespace) -> list[str]:
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     command += [f"--connect={options.connect}", f"--grace={options.grace}"]
+    command += ["--finish-sticky"] * bool(options.finish_sticky)
     return command + ["--beside"] * options.beside
 
 
@@ -508,7 +520,7 @@ async def _drain(endpoint: Endpoint, stopped: asyncio.Event, grace_s: float) -> 
     have ``grace_s`` seconds.
     """
     if not stopped.is_set():
-        await _race(endpoint.aclose(math.inf), stopped.wait())
+        await _race(endpoint.aclose(math.inf, is_replaced=True), stopped.wait())
     if stopped.is_set():
         await endpoint.aclose(grace_s)
 

@@ -115,8 +115,9 @@ class Connector:
         self._id = isolation.id if isolation is not None else uuid4().hex
         self._is_draining = False
         self._heartbeat = Heartbeat(url, self._heartbeat_target, partial(report, logging.WARNING))
+        host = os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname()
         details = {
-            "machine": os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname(),
+            "machine": host,
             "pid": os.getpid(),
             "pid-namespace": pid_namespace(),
             "zone": os.environ.get(ZONE_VARIABLE, ""),
@@ -126,7 +127,7 @@ class Connector:
         if is_beside:
             details["beside"] = 1  # other nodes use it only if they have no workers themselves
         self._details = urlencode(details)
-        endpoint.is_worker = True
+        endpoint.serve_host(host)
         endpoint.on_drain = self._on_drain
         endpoint.credentials = self._on_check
         endpoint.server.on_head = self._on_head
@@ -142,7 +143,8 @@ class Connector:
 
         At the start (``is_draining`` is true), the existing connections stop accepting requests.
         Replacements are opened while steps are running, so that the server can still kill those
-        steps or attach a new attempt. At the end, the worker stops reconnecting.
+        steps or attach a new attempt, and for the sake of sticky invocations. At the end, the
+        worker stops reconnecting.
         """
         self._is_draining = True
         self._connections = {}
@@ -175,7 +177,7 @@ class Connector:
             if node in self._nodes_with_capacity():
                 await is_changed.wait()
                 continue
-            if self._is_draining and not self._endpoint.has_running_steps:
+            if self._is_draining and not self._endpoint.needs_connection:
                 await asyncio.sleep(_DELAY_MIN_S)  # an attempt in transit may still start one
                 continue
             try:

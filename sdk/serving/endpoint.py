@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import perdure
 from perdure.core.batcher import Batcher
@@ -16,6 +16,7 @@ from perdure.core.clock import Clock, SystemClock
 from perdure.core.limits import FRAME_BYTES_MAX, STREAM_EVENT_PAUSE_MS
 from perdure.proto import stream_frames
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
+from perdure.proto.sticky_work import STICKY_PATH
 from perdure.proto.worker_slots import (
     RECALL_PATH,
     RELEASE_PATH,
@@ -24,6 +25,7 @@ from perdure.proto.worker_slots import (
     STATUS_PATH,
     encode,
 )
+from perdure.sdk.api.handlers import Handler
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -35,6 +37,7 @@ from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN, find_sticky
 from perdure.sdk.serving.slot_offers import SlotOffers, read_status
 from perdure.sdk.serving.step_moves import Reservations, recall
+from perdure.sdk.serving.sticky_work import StickyInvocations, is_sticky
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
@@ -98,6 +101,15 @@ class Endpoint:
         """Called with True when the endpoint starts to drain, and with False when it is done."""
         self.routes: dict[str, Callable[[Exchange], None]] = {}
         """Additional paths that a worker serves."""
+        self.finishes_sticky = False
+        """True if a connected worker lets its sticky invocations finish when it stops."""
+        self._sticky: StickyInvocations | None = None
+
+    def serve_host(self, host: str) -> None:
+        """Makes this the endpoint of a connected worker on ``host``."""
+        self.is_worker = True
+        self._sticky = StickyInvocations(self._attempts, self._clock, host)
+        self.routes[STICKY_PATH] = self._sticky.on_request
 
     @cached_property
     def server(self) -> "HttpServer":
@@ -123,19 +135,24 @@ class Endpoint:
         """Starts serving, and returns the bound port. If ``port`` is 0, a free port is chosen."""
         return await self.server.listen(host, port)
 
-    async def aclose(self, grace_s: float) -> None:
+    async def aclose(self, grace_s: float, *, is_replaced: bool = False) -> None:
         """Shuts down the endpoint gracefully.
 
         The endpoint stops accepting requests and suspends waiting handlers. Running steps get
         ``grace_s`` seconds to finish. The perdure server then immediately retries any unfinished
         ones.
+
+        Sticky invocations are logged if they remain unfinished, unless ``is_replaced`` says that
+        another worker on this host is taking over.
         """
         self._is_stopping = True
+        if self._sticky is not None and not is_replaced:
+            self._sticky.begin_stop(self.finishes_sticky)
         server: HttpServer | None = vars(self).get("server")
         drained = self._drain(server)
         self._offers.answer_all()
         for attempt in [*self._attempts]:
-            attempt.handler_attempt.drain()
+            self.wind_down(attempt)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_for_attempts_in_transit(drained)
@@ -144,6 +161,8 @@ class Endpoint:
                     await self._wait_until_idle()
                     drained = self._drain(server)
                     await self._wait_for_attempts_in_transit(drained)
+        if self._sticky is not None:
+            self._sticky.end_stop()
         if "_inspections" in vars(self):
             await self._inspections.aclose()
         # Cancel while still connected, or the server would assume that the steps have already
@@ -159,6 +178,18 @@ class Endpoint:
         if server is not None:
             await server.aclose(_CLOSE_S)
 
+    def wind_down(self, attempt: "_Attempt") -> None:
+        """Drains an attempt for the shutdown, unless its invocation may finish here."""
+        is_finishing = self._sticky is not None and self._sticky.is_finishing
+        attempt.is_undecided = is_finishing and attempt.handler_attempt.journal.start is None
+        if not (attempt.is_undecided or (is_finishing and is_sticky(attempt))):
+            attempt.handler_attempt.drain()
+
+    @property
+    def needs_connection(self) -> bool:
+        """True if a stopping worker still has work that the server must be able to reach."""
+        return self.has_running_steps or (self._sticky is not None and self._sticky.need_connection)
+
     @property
     def has_running_steps(self) -> bool:
         return any(live.are_running for live in self._app.live_steps.values())
@@ -170,7 +201,7 @@ class Endpoint:
 
     @property
     def _is_busy(self) -> bool:
-        return bool(self._attempts) or (self.is_worker and self.has_running_steps)
+        return bool(self._attempts) or (self.is_worker and self.needs_connection)
 
     def _drain(self, server: "HttpServer | None") -> "list[ServerConnection]":
         """Stops accepting requests, and returns the connections that are being drained."""
@@ -194,7 +225,7 @@ class Endpoint:
             if self._attempts:
                 self._is_idle.clear()
                 await self._is_idle.wait()
-            else:  # only disconnected steps remain, and a new attempt may still adopt them
+            else:  # a new attempt may yet adopt a disconnected step, or continue sticky work
                 await asyncio.sleep(AWAITING_ON_DELAY_MS / 1000)
 
     async def _cancel_steps(self) -> None:
@@ -208,6 +239,8 @@ class Endpoint:
 
     def forget(self, attempt: "_Attempt") -> None:
         """Stops tracking an attempt that has ended."""
+        if self._sticky is not None and attempt in self._attempts:
+            self._sticky.on_attempt_end(attempt)
         self._attempts.discard(attempt)
         self._watched.pop(attempt, None)
         if not self._attempts:
@@ -298,7 +331,9 @@ class Endpoint:
         if self._reservations is None:
             self._reservations = Reservations(self._app.handler_slots, self._is_replaying)
         if path == RECALL_PATH:
-            is_recalled = recall(self._app.live_steps.get(bytes(exchange.body)))
+            id = bytes(exchange.body)
+            is_kept = self._sticky is not None and self._sticky.keeps(id)
+            is_recalled = not is_kept and recall(self._app.live_steps.get(id))
             exchange.respond(200 if is_recalled else 409, [], b"")
         elif path == RELEASE_PATH:
             self._reservations.release(bytes(exchange.body))
@@ -387,7 +422,7 @@ class Endpoint:
                 exchange, 415, f"{content_type} is not a supported version of the service protocol"
             )
             return None
-        attempt = _Attempt(exchange, version, self)
+        attempt = _Attempt(exchange, version, self, handler, self._clock)
         self._attempts.add(attempt)
         attempt.handler_attempt = self._app.invoke(handler, version, attempt, self._clock)
         attempt.handler_attempt.steps.hooks = self.step_hooks
@@ -399,8 +434,8 @@ class Endpoint:
         if exchange.is_http2 and fields.get(_FRAMES) == _FRAMES_VERSION:
             streams.offer_channel(attempt.handler_attempt.journal, attempt.write, self._publishing)
         self.watch(attempt)
-        if self._is_stopping:  # the request was already in flight
-            attempt.handler_attempt.drain()
+        if self._is_stopping:  # the request was already in flight, or continues sticky work
+            self.wind_down(attempt)
         return attempt
 
 
@@ -412,8 +447,19 @@ class _Attempt:
     """
 
     handler_attempt: HandlerAttempt
+    is_undecided = False  # the worker is stopping, and the Start message will say if it is sticky
 
-    def __init__(self, exchange: Exchange, version: int, endpoint: Endpoint) -> None:
+    def __init__(
+        self,
+        exchange: Exchange,
+        version: int,
+        endpoint: Endpoint,
+        handler: Handler[..., Any],
+        clock: Clock,
+    ) -> None:
+        self.handler = handler
+        self.active_at = 0.0
+        self._clock = clock
         self._exchange = exchange
         self._endpoint = endpoint
         self._is_input_ended = self._is_closed = False
@@ -428,7 +474,10 @@ class _Attempt:
         self.on_data(data)
 
     def on_data(self, data: bytes) -> None:
+        self.active_at = self._clock.monotonic()
         self.handler_attempt.feed(data)
+        if self.is_undecided:
+            self._endpoint.wind_down(self)
         self._watch()
 
     def on_end(self) -> None:

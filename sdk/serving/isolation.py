@@ -67,8 +67,9 @@ class IsolatedWorkers:
         self._is_closing = True
         if not self._watchers:
             return
-        for worker in self._watchers:
-            worker.drain()
+        if not stopped.is_set():  # otherwise, it could take the stop for a reload and exit early
+            for worker in self._watchers:
+                worker.drain()
         terminating = asyncio.create_task(self._terminate_when(stopped))
         await asyncio.wait(self._watchers.values())
         terminating.cancel()

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 from tests.sdk.connected_processes import ledger
-from tests.server.supervised import COMMANDS, supervised, wait_until_gone
+from tests.server.supervised import COMMANDS, PROGRAM, supervised, wait_until_gone
 from tests.support.polling import wait_for
 
 from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND
@@ -78,6 +78,29 @@ def test_second_signal_ends_the_grace_period(tmp_path: Path, command: str) -> No
         supervisor = running.supervisor
         wait_for(lambda: supervisor.terminate() or supervisor.poll(), lambda code: code is not None)
         wait_until_gone(worker)
+
+
+@pytest.mark.long
+@both
+def test_finish_sticky_outlasts_a_suspension(tmp_path: Path, command: str) -> None:
+    # A synchronous handler suspends after a second, so its last step needs a new attempt.
+    text = f"""{PROGRAM}
+from perdure import sync
+
+@shop.handler(sticky=True)
+def build() -> None:
+    sync.wait(act("hold"))
+    sync.sleep(2)
+    sync.wait(act("hold"))
+"""
+    options = ("--finish-sticky", "--processes", "2")
+    with supervised(tmp_path, command, *options, text=text) as running:
+        running.server.call("Shop/build/send")
+        [worker] = wait_for(lambda: ledger(tmp_path), bool)
+        running.supervisor.terminate()
+        running.release()
+        assert running.supervisor.wait(120) == 0
+    assert ledger(tmp_path) == [worker, worker]
 
 
 def test_metadata_member_ignores_modules_in_the_working_directory(tmp_path: Path) -> None:

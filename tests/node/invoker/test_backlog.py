@@ -223,6 +223,7 @@ def test_queues_of_missing_hosts_use_no_memory_and_no_slots(book: Playbook) -> N
     workers.subscribe.side_effect = lambda _, done: done()
     workers.slots_of.return_value, workers.suspects.culprits = None, {}
     workers.deployments_on.return_value = set()
+    workers.sticky.finishers_of.return_value = []
     assert restart(book, workers) == []
     invoker = harness.invoker
     assert (invoker.load[0], invoker.statistics().queued) == (0, 30)

@@ -67,10 +67,12 @@ class WorkerCluster(SimulatedCluster):
         self.workers: list[SimWorker] = []
         self._make_app = make_app
         self._is_crowded = seed % 8 >= 6
+        self._has_sticky = seed % 8 in (2, 3)
         self._sockets = Sockets(random.Random(self.dice.getrandbits(64)))
         self._sides: dict[ClusterLife, NodeSide] = {}
         self._leaders: object = None
         self._disturbed = set[SimWorker]()
+        self._replacements: list[asyncio.Future[None]] = []
         timeouts = Defaults(
             inactivity_timeout_ms=int(INACTIVITY_S * 1000), abort_timeout_ms=int(ABORT_S * 1000)
         )
@@ -94,7 +96,8 @@ class WorkerCluster(SimulatedCluster):
         await self.start()
         for _ in range(self.dice.randint(2, 3)):
             self.add_worker()
-        jobs = [draw_job(self.dice, number, self._is_crowded) for number in range(_JOBS)]
+        jobs = [draw_job(self.dice, n, self._is_crowded, self._has_sticky) for n in range(_JOBS)]
+        self.history.sticky_jobs = {each.undo.job for each in jobs if each.service == "Sticky"}
         work = [self._submit(job) for job in jobs]
         faults = [self._disturb_workers(), self._disturb_workers(), self._disturb_nodes()]
         everything = asyncio.gather(*work, *faults)
@@ -125,7 +128,8 @@ class WorkerCluster(SimulatedCluster):
         self.history.on_waiting(waiting, idle)
 
     def _check(self) -> None:
-        self._note_waiting()
+        if not self._has_sticky:  # those can't move to an idle worker
+            self._note_waiting()
         if self.history.violation is not None:
             raise self.history.violation
         self.check_lives()
@@ -199,7 +203,8 @@ class WorkerCluster(SimulatedCluster):
                 self._disturbed.remove(worker)
 
     async def _disturb(self, worker: SimWorker) -> None:
-        kind = self.dice.choice(("killed", "drained", "reset", "frozen", "cut", "cut"))
+        kinds = ("killed", "drained", "reset", "frozen", "cut", "cut")
+        kind = self.dice.choice(kinds + ("scaled in",) * 6 * self._has_sticky)
         self.history.note(f"{worker.name} is {kind}")
         if kind == "reset":
             self._sockets.reset(worker.name)
@@ -218,13 +223,28 @@ class WorkerCluster(SimulatedCluster):
             outage.end = self.loop.time()
             self.history.note(f"{worker.name} is back")
             await asyncio.sleep(15)  # or two outages could add up to a longer one
+        elif kind == "scaled in":
+            if not worker.is_draining:
+                worker.drain(self.dice.choice((10.0, 600.0, 600.0)), finishes_sticky=True)
+                self._replacements.append(asyncio.ensure_future(self._replace_later(worker)))
         else:
             if not worker.is_draining:
-                self.add_worker()
+                self._replace(worker)
             if kind == "killed":
                 worker.kill()
             elif not worker.is_draining:
                 worker.drain(self.dice.choice((inf, 1.0, 5.0)))
+
+    def _replace(self, worker: SimWorker) -> None:
+        replacement = self.add_worker()
+        if self._has_sticky:
+            replacement.machine = worker.machine
+
+    async def _replace_later(self, worker: SimWorker) -> None:
+        """Brings a host back once its worker has exited, for the jobs that were left behind."""
+        while worker.is_alive:  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        self._replace(worker)
 
     async def _disturb_nodes(self) -> None:
         kinds = ["kill", "stop", "power", "pause"] + ["isolate"] * (len(self.machines) > 1)

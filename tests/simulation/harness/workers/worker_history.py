@@ -42,6 +42,10 @@ class Stranded(Violation):
     """A step has kept waiting for a slot while another worker was idle."""
 
 
+class LeftBehind(Violation):
+    """A worker with ``--finish-sticky`` and time to spare has exited in the middle of a job."""
+
+
 @dataclass(kw_only=True)
 class Execution:
     """One run of a step's function. ``key``: of its job's object, if it has one."""
@@ -77,6 +81,8 @@ class History:
         self.kills: dict[int, float] = {}  # when each job's kill was first requested
         self.shutdowns: dict[str, float] = {}  # when each worker's grace period ends
         self.new_leaders: list[float] = []  # when a partition got one, also without a fault
+        self.sticky_jobs = set[int]()
+        self._finished_jobs = set[int]()  # sticky jobs that a stopping worker had to finish
         self.lines: list[str] = []
         self.windows = Counter[str]()
         self.violation: Violation | None = None
@@ -96,6 +102,8 @@ class History:
 
     def on_start(self, new: Execution) -> None:
         self.note(f"{_name(new)} starts")
+        if new.job in self._finished_jobs and not new.is_compensation:
+            self._fail(LeftBehind(f"{_name(new)} starts after the job's worker has exited"))
         for other in self.running:
             if (kind := _find_conflict(other, new)) is None:
                 continue
@@ -122,6 +130,14 @@ class History:
         for each in self.running:
             if each.worker == worker:
                 self.on_end(each)
+
+    def on_finished_sticky(self, worker: str) -> None:
+        """Notes the orderly exit of a worker with ``--finish-sticky``."""
+        now = self.now()
+        is_disturbed = any(each.end + _RECOVERY_S > now for each in self.outages)
+        if now < self.shutdowns[worker] and not is_disturbed:
+            begun = {each.job for each in self.executions if each.worker == worker}
+            self._finished_jobs |= begun & self.sticky_jobs
 
     def on_waiting(self, invocations: list[str], idle_workers: list[str]) -> None:
         """Notes the invocations whose steps all wait for a slot, and the workers without steps."""

@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 
 from tests.simulation.harness.node.simulated_node import Violation
 from tests.simulation.harness.workers.worker_history import (
+    LeftBehind,
     OverCapacity,
     Overlap,
     Overtaking,
@@ -16,6 +17,7 @@ from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_table import StepTable
+from perdure.sdk.serving import sticky_work
 from perdure.sdk.steps.step_attempt import StepAttempt
 
 
@@ -52,4 +54,5 @@ MUTATIONS = [
     Mutation("a kill keeps the lock", StepOwners, "stop_steps", _release_lock, Overtaking, 12),
     Mutation("a step waits for a slot", Limit, "is_full", False, OverCapacity),
     Mutation("a waiting step moves", WaitingSteps, "_enqueue", _nothing, Stranded, 46),
+    Mutation("a stopping worker stays", sticky_work, "is_sticky", _nothing, LeftBehind, 2),
 ]

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
+from math import inf
 from typing import Any, cast
 from urllib.parse import parse_qsl, urlsplit
 
@@ -116,17 +117,19 @@ class SimWorker:
                 node._processes.on_heartbeat(node.deployment.id, self.name)
         self._loop.call_later(BLOCKED_S, self._send_heartbeat)
 
-    def drain(self, grace_s: float) -> None:
-        """Shuts down as after a reload or SIGTERM, and then exits."""
-        self.is_draining = True
+    def drain(self, grace_s: float, *, finishes_sticky: bool = False) -> None:
+        """Shuts down as after SIGTERM, or a reload if ``grace_s`` is infinite, and then exits."""
+        self.is_draining, self._endpoint.finishes_sticky = True, finishes_sticky
         self._history.shutdowns[self.name] = self._loop.time() + grace_s
-        work = self._endpoint.aclose(grace_s)
+        work = self._endpoint.aclose(grace_s, is_replaced=grace_s == inf)
         task = self._loop.create_task(work, context=self._context.copy())
         task.add_done_callback(self._on_drained)
 
     def _on_drained(self, task: "asyncio.Task[None]") -> None:
         task.result()
         self._history.note(f"{self.name} exits")
+        if self._endpoint.finishes_sticky:
+            self._history.on_finished_sticky(self.name)
         self.kill()
 
     def kill(self) -> None:

@@ -51,9 +51,10 @@ class Job:
     delay: float = 0.0
 
 
-def draw_job(dice: random.Random, number: int, is_crowded: bool) -> Job:
+def draw_job(dice: random.Random, number: int, is_crowded: bool, may_stick: bool) -> Job:
     """``is_crowded``: the job needs a GPU, but only after its attempt has been given a worker."""
-    service = "Gpu" if is_crowded else dice.choice(("Jobs", "Jobs", "Gpu", "Account", "Account"))
+    services = ("Jobs", "Jobs", "Gpu", "Account", "Account") + ("Sticky",) * 10 * may_stick
+    service = "Gpu" if is_crowded else dice.choice(services)
     key = dice.choice("ab") if service == "Account" else ""
 
     def draw_work(name: str) -> Work:
@@ -151,6 +152,7 @@ async def _run(job: Job) -> None:
 
 jobs = Service("Jobs", elsewhere=True)
 gpu = Service("Gpu", elsewhere=True, concurrency=GPU_CONCURRENCY)
+sticky = Service("Sticky", elsewhere=True)
 
 
 @jobs.handler
@@ -168,6 +170,11 @@ async def run_on_gpu(job: Job) -> None:
     await _run(job)
 
 
+@sticky.handler(name="run", sticky=True)
+async def run_on_one_host(job: Job) -> None:
+    await _run(job)
+
+
 class Account(Object, elsewhere=True):
     @handler
     async def run(self, job: Job) -> None:
@@ -175,4 +182,4 @@ class Account(Object, elsewhere=True):
 
 
 def make_app() -> App:
-    return App(jobs, gpu, Account)
+    return App(jobs, gpu, sticky, Account)
