@@ -12,7 +12,6 @@ from perdure.core.host_names import normalize_host
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.invocations import (
-    Future,
     Invoked,
     Paused,
     Queued,
@@ -130,7 +129,7 @@ class StoppingWorkers:
 
     def _find_wake_up_ms(self, id: InvocationId, row: Suspended) -> int:
         """Returns the earliest wake-up time if the invocation awaits only timers, otherwise 0."""
-        awaited, nodes = set[int](), list[Future]([row.awaiting])
+        awaited, nodes = set[int](), [row.awaiting]
         for node in nodes:
             if node.names or any(signal != CANCEL_SIGNAL for signal in node.signals):
                 return 0
