@@ -412,7 +412,15 @@ _CANCELLATION = [
         "cancellations-stop-work",
         "an invocation that hasn't started ends without an attempt",
         patch.object(KnownStarts, "is_cancelled_unstarted", _returning(False)),
-        _scenario(s.Call(1, body=(s.Call(2),), host="late"), s.Manage("cancel", 1, after=1)),
+        s.Scenario(
+            (
+                s.Story(s.Call(1, body=(s.Work(2, 8),)), (s.Start(),)),
+                s.Story(
+                    s.Call(3, body=(s.Call(4),)), (s.Start(after=2), s.Manage("cancel", 3, after=1))
+                ),
+            ),
+            (s.Deploy(keeps_version=True, after=1),),
+        ),
     ),
     Mutation(
         "gone-hosts-release-cancelled-work",
