@@ -10,7 +10,7 @@ recorded, and its saga then still has to compensate.
 from perdure.core.errors import AbortTimeout, HandlerFailed
 from perdure.core.ids import InvocationId
 from perdure.engine.tables.attempt_history import AttemptOutcome
-from perdure.engine.tables.invocations import Invoked, Spec
+from perdure.engine.tables.invocations import Invoked, SourceKind, Spec
 from perdure.engine.tables.journal import Event, EventKind
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -50,7 +50,7 @@ def _has_trace(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
     progress = row.progress
     if progress.command_count > 1 or progress.steps is not None or progress.last_wait is not None:
         return True
-    if _has_continued(row.spec):
+    if _inherits_work(row.spec):
         return True
     if progress.event_count and any(_shows_handler(event) for _, event in store.events.scan(id)):
         return True
@@ -58,10 +58,16 @@ def _has_trace(store: PartitionStore, id: InvocationId, row: Invoked) -> bool:
     return history is not None and any(each.outcome in _INTERRUPTIONS for each in history.attempts)
 
 
-def _has_continued(spec: Spec) -> bool:
-    """Returns whether this run came from ``continue_as_new``. A rerun starts over instead."""
-    run = spec.run
-    return run is not None and (not run.origin or run.continued_lsn == spec.accepted_lsn)
+def _inherits_work(spec: Spec) -> bool:
+    """Returns whether an earlier run has ended without cleanup, and left its work to this one.
+
+    That is true after ``continue_as_new`` and after an interrupting rerun.
+    """
+    if spec.run is None:
+        return False
+    if spec.source.kind != SourceKind.RESTART or spec.run.continued_lsn == spec.accepted_lsn:
+        return True
+    return spec.prefix is not None and bool(spec.prefix.adopted)
 
 
 def _shows_handler(event: Event) -> bool:

@@ -9,8 +9,10 @@ from tests.simulation.harness.product.scenario import (
     Ask,
     Bulk,
     Call,
+    Compensated,
     Deploy,
     Manage,
+    PauseService,
     Rerun,
     Scenario,
     Sleep,
@@ -122,3 +124,11 @@ def test_started_handler_still_acts_on_a_result_that_preceded_its_cancellation()
     ledger = play(_BUSY, story, deploys=_RESTART)
     assert [(each.detail, each.at > 5) for each in ledger.find(Kind.ACTED)] == [("send", True)]
     assert [step.token for step in ledger.executions] == [2]
+
+
+def test_cancelled_rerun_compensates_for_the_run_that_it_has_interrupted() -> None:
+    actions = Start(), Rerun(1, interrupt=True, after=3), Manage("cancel", 1, after=1)
+    story = Story(Call(1, body=(Compensated(2, (Sleep(60),)),)), actions)
+    report = simulate(Scenario((story,), pauses=(PauseService(after=2),)))
+    assert not report.violations, report.ledger.format()
+    assert [step.token for step in report.ledger.executions] == [2]  # the compensation
