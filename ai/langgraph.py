@@ -36,12 +36,12 @@ except ImportError as failure:
 from perdure.ai.mcp_labels import find_recorded_labels, watching_sessions
 from perdure.sdk import errors
 from perdure.sdk.api.steps import step
+from perdure.sdk.detectors.lost_changes import watch_changes
 from perdure.sdk.errors import StepFailed
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.loop import HandlerExecutor, callback_interceptor, executors
-from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.source_location import find_raising_line, find_user_code
 from perdure.sdk.steps.caller_policy import using_policy
 

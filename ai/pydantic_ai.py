@@ -71,6 +71,7 @@ from perdure.ai.refusals import has_final_status, is_bad_response, is_refused
 from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
 from perdure.sdk.api.steps import Step, StepOptions, step
+from perdure.sdk.detectors.lost_changes import watch_changes
 from perdure.sdk.errors import (
     JournalMismatch,
     OutsideHandler,
@@ -81,7 +82,6 @@ from perdure.sdk.errors import (
 from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
-from perdure.sdk.runtime.lost_changes import watch_changes
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.caller_policy import CallerPolicy, caller_policy, using_policy
 from perdure.sdk.steps.current_step import current_step

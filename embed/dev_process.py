@@ -184,7 +184,8 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
 
 
 def _load(program: str) -> "App | Failed":
-    from perdure.sdk.runtime import guard, logs
+    from perdure.sdk.detectors import guard
+    from perdure.sdk.runtime import logs
     from perdure.sdk.serving.program import UnusableProgram, describe_failure, load_app
 
     guard.install()

@@ -4,4 +4,4 @@ These checks are either too slow for production, or reject values that productio
 """
 
 is_enabled = False
-"""Set by ``runtime.guard``."""
+"""Set by ``detectors.guard``."""

@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 
 from perdure.embed.check.local_steps import run_locally
 from perdure.proto.step_errors import TRACEBACK
+from perdure.sdk.detectors import guard
 from perdure.sdk.errors import JournalMismatch, TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.journal import Journal
-from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.halting import Halted, replay_and_halt

@@ -43,8 +43,8 @@ from perdure.sdk.api.resources import (
     find_prepared_stopper,
 )
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
+from perdure.sdk.detectors import guard
 from perdure.sdk.errors import JournalMismatch
-from perdure.sdk.runtime import guard
 from perdure.sdk.serving.check.checker import Checker
 
 if TYPE_CHECKING:

@@ -30,10 +30,10 @@ from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.check import Finding, describe
 from perdure.proto.frames import FrameReader, is_command
+from perdure.sdk.detectors import guard
 from perdure.sdk.errors import Failure, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime import guard
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.check.checker import Checker

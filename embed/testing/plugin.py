@@ -109,7 +109,7 @@ def _summarizing_warnings(item: pytest.Item) -> Iterator[None]:
     """
     from perdure.sdk.mistakes import MISTAKE_FORMAT
     from perdure.sdk.own_log import log
-    from perdure.sdk.runtime.saga_reports import LOG_FORMAT
+    from perdure.sdk.runtime.sagas.saga_reports import LOG_FORMAT
 
     reports: dict[str, str] = {}  # A test may repeat the same mistake in many invocations.
 

@@ -14,12 +14,12 @@ from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.server_options import add_option_headers, warn_of_call_options
 from perdure.sdk.api.unique import Unique
-from perdure.sdk.api.workflow_keys import warn_of_empty_key
+from perdure.sdk.detectors.awaited import watch_future
+from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
-from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current, is_in_handler
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads

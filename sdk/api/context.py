@@ -13,11 +13,11 @@ import msgspec
 
 from perdure.core.ids import IdError, parse_awakeable_id
 from perdure.sdk.api.calls import Call, Sent
+from perdure.sdk.detectors.awaited import guard_future, watch_condition, watch_value
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE
-from perdure.sdk.runtime.awaited import guard_future, watch_condition, watch_value
 from perdure.sdk.runtime.change_guards import ChangeGuards
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture

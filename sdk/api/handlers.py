@@ -36,12 +36,12 @@ from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
-from perdure.sdk.api.workflow_keys import warn_of_empty_key
+from perdure.sdk.detectors.awaited import check_unawaited
+from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
-from perdure.sdk.runtime.awaited import check_unawaited
 from perdure.sdk.runtime.causes import find_result, without_results
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.labels import LabelState, current_labels

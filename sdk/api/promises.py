@@ -6,11 +6,11 @@ from collections.abc import Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
+from perdure.sdk.detectors.awaited import guard_future, watch_value
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.asyncio_internals import has_unseen_error
-from perdure.sdk.runtime.awaited import guard_future, watch_value
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import PendingResult

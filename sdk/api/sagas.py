@@ -11,13 +11,13 @@ from typing import Any, NamedTuple, ParamSpec, Self, TypeGuard
 from perdure.proto.runs import SAGA_FAILED
 from perdure.sdk.api.handlers import BoundHandler
 from perdure.sdk.errors import TerminalError
-from perdure.sdk.runtime.abandoned_sagas import Operation
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.runs import find_continuation
-from perdure.sdk.runtime.saga_reports import FailedCompensation
-from perdure.sdk.runtime.saga_scopes import SagaScopes
-from perdure.sdk.runtime.scopes import Scope
+from perdure.sdk.runtime.sagas.abandoned_sagas import Operation
+from perdure.sdk.runtime.sagas.saga_reports import FailedCompensation
+from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
+from perdure.sdk.runtime.sagas.scopes import Scope
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.steps.caller_policy import using_policy
 

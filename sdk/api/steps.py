@@ -25,6 +25,8 @@ from perdure.proto.runs import is_internal_name
 from perdure.sdk import strict_mode
 from perdure.sdk.api.middleware import around_steps, wrap_step
 from perdure.sdk.api.mistaken_attributes import MistakenAttribute
+from perdure.sdk.detectors.awaited import watch_future
+from perdure.sdk.detectors.except_clauses import find_callers
 from perdure.sdk.errors import (
     TerminalError,
 )
@@ -34,7 +36,6 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.retries import Retry
-from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.coroutines import mark_as_coroutine_function
 from perdure.sdk.runtime.handler_attempt import (
     HandlerAttempt,
@@ -52,7 +53,6 @@ from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read
 from perdure.sdk.serialization.signature import explaining_type, result_type
 from perdure.sdk.source_location import describe_function, find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
-from perdure.sdk.steps.except_clauses import find_callers
 from perdure.sdk.steps.once.transactions import in_transaction
 from perdure.sdk.steps.process_functions import declare
 from perdure.sdk.steps.start_guard import StartGuard
@@ -279,7 +279,7 @@ class Step(Generic[P, R]):
         """Sets up the checks for mistakes in how the handler uses this call."""
         watch_future(result, self.name)
         if strict_mode.is_enabled:
-            from perdure.sdk.runtime.lost_changes import watch_changes  # unused in production
+            from perdure.sdk.detectors.lost_changes import watch_changes  # unused in production
 
             result.callers = tuple(find_callers())
             watch_changes(result, self.name, self._function, arguments)

@@ -30,9 +30,9 @@ from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.steps import StepOptions
+from perdure.sdk.detectors.awaited import watch_handle
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
-from perdure.sdk.runtime.awaited import watch_handle
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait

@@ -44,7 +44,6 @@ from perdure.sdk.api.server_options import (
     warn_of_call_options,
 )
 from perdure.sdk.api.unique import Unique
-from perdure.sdk.api.workflow_keys import warn_of_empty_key
 from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.responses import (
     RetriedResponse,
@@ -57,6 +56,7 @@ from perdure.sdk.client.responses import (
 from perdure.sdk.client.retries import Retries
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
+from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.options import Duration, check_delay, to_seconds
 from perdure.sdk.runtime import tracing

@@ -19,6 +19,10 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec
 from perdure.core.clock import Clock
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import DEFER_CANCELLATION
+from perdure.sdk.detectors.awaited import log_unawaited
+from perdure.sdk.detectors.changed_arguments import warn_of_changed_arguments
+from perdure.sdk.detectors.dropped_tasks import warn_of_dropped_tasks
+from perdure.sdk.detectors.unread_signals import warn_of_unread_signals
 from perdure.sdk.errors import (
     AttemptOver,
     Failure,
@@ -33,11 +37,8 @@ from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report
-from perdure.sdk.runtime.awaited import log_unawaited
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
-from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
-from perdure.sdk.runtime.dropped_tasks import warn_of_dropped_tasks
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -63,7 +64,6 @@ from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
 from perdure.sdk.runtime.unfinished_calls import cancel_unfinished_calls
-from perdure.sdk.runtime.unread_signals import warn_of_unread_signals
 from perdure.sdk.runtime.waiting import (
     Condition,
     encode_suspension,

@@ -3,10 +3,10 @@
 import asyncio
 from typing import TYPE_CHECKING
 
+from perdure.sdk.detectors.awaited import warn_of_unawaited
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.attempt_reports import send_handler_report
-from perdure.sdk.runtime.awaited import warn_of_unawaited
 from perdure.sdk.source_location import find_raising_line
 
 if TYPE_CHECKING:

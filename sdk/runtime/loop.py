@@ -59,7 +59,7 @@ from perdure.sdk.source_location import (
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-    from perdure.sdk.runtime.saga_scopes import SagaScopes
+    from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 
 # The maximum number of callbacks between two waits, which blocks the process for about ten seconds.
 # A handler that reaches it is busy-waiting for a result that can only be delivered once all of its

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from perdure.sdk import strict_mode
-from perdure.sdk.protocol.notifications import Notification, Read
-from perdure.sdk.runtime.abandoned_waits import (
+from perdure.sdk.detectors.abandoned_waits import (
     IdleWait,
     find_idle_wait,
     report_unread,
     warn_of_abandoned,
 )
+from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.runtime.loop import DurableFuture
 
 if TYPE_CHECKING:

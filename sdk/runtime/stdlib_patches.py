@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from typing import Any
 
+from perdure.sdk.detectors.shared_primitives import check_wait, note_creation
 from perdure.sdk.runtime import logs
 from perdure.sdk.runtime.asyncio_internals import observe_primitives
 from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
-from perdure.sdk.runtime.shared_primitives import check_wait, note_creation
 
 Job = Callable[..., Any]
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from perdure.sdk import strict_mode
+from perdure.sdk.detectors.except_clauses import Line
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.runtime.loop import DurableFuture
@@ -14,7 +15,6 @@ from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
 from perdure.sdk.serialization.signature import advise
-from perdure.sdk.steps.except_clauses import Line
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_options import StepOptions
 
@@ -112,7 +112,9 @@ class StepCall:
             raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
         check_size(content, "its result")
         if strict_mode.is_enabled:
-            from perdure.sdk.steps.lost_details import warn_of_lost_details  # unused in production
+            from perdure.sdk.detectors.lost_details import (
+                warn_of_lost_details,  # unused in production
+            )
 
             # A process uses copies of its own, which can't be inspected here.
             called = None if self.runner is Runner.PROCESS else self.function

@@ -16,6 +16,7 @@ from perdure.core.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import AttemptReport, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep
+from perdure.sdk.detectors.except_clauses import warn_of_except_clauses
 from perdure.sdk.errors import (
     Failure,
     NeedsCorrection,
@@ -41,7 +42,6 @@ from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps import running
 from perdure.sdk.steps.caller_policy import caller_policy, consult_caller
 from perdure.sdk.steps.current_step import lock, running_step
-from perdure.sdk.steps.except_clauses import warn_of_except_clauses
 from perdure.sdk.steps.failure_history import (
     find_crash,
     find_past_failures,

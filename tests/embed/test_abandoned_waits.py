@@ -7,7 +7,7 @@ import pytest
 from tests.embed.admin_requests import admin
 
 from perdure import Service, signal, sync
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 
 tower = Service("AbandonedWaits", elsewhere=True)
 sync_tower = sync.Service("AbandonedSyncWaits", elsewhere=True)

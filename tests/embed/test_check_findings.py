@@ -19,7 +19,7 @@ from perdure.node.invoker import check_items
 from perdure.node.registry.versions import PROGRAM
 from perdure.proto.check import describe
 from perdure.sdk.api.middleware import around_handlers
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.checker import Checker
 

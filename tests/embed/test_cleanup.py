@@ -17,7 +17,7 @@ from perdure import (
     sync,
 )
 from perdure.sdk.runtime.cancellation import Cancellation
-from perdure.sdk.runtime.saga_scopes import SagaScopes
+from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 
 trips = Service("CleanupTrips", elsewhere=True)
 blocking = sync.Service("CleanupBlocking", elsewhere=True)

@@ -38,7 +38,7 @@ from perdure import (
 )
 from perdure.proto.inspection import InspectionReport
 from perdure.sdk.api import handlers, middleware, steps
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serving.inspection import reporting
 from perdure.sdk.serving.inspection.halting import Halted, replay_and_halt
 from perdure.sdk.serving.inspection.reporting import inspect_recording

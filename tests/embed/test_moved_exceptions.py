@@ -8,8 +8,8 @@ from uuid import uuid4
 import pytest
 
 from perdure import App, Service, StepFailed, signal, step
+from perdure.sdk.detectors import guard
 from perdure.sdk.moved_classes import has_moved
-from perdure.sdk.runtime import guard
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording
 

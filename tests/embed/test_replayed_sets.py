@@ -6,7 +6,7 @@ import pytest
 
 from perdure import App, Service, Workflow, handler, mapping, promise, signal, state
 from perdure.embed.check.server_check import check_server
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec
 from perdure.sdk.serving.check.checker import Checker
 

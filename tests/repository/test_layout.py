@@ -89,7 +89,9 @@ def test_packages_are_imported_by_their_full_name() -> None:
 def test_import_cycles_are_exactly_those_listed() -> None:
     cycles = _find_cycles(_read_import_graph())
     (attempt_cycle,) = (cycle for cycle in cycles if ATTEMPT_MODULE in cycle)
-    assert not [name for name in attempt_cycle if not name.startswith("sdk.runtime.")]
+    assert not [
+        name for name in attempt_cycle if not name.startswith(("sdk.runtime.", "sdk.detectors."))
+    ]
     assert cycles - {attempt_cycle} == {
         frozenset(f"{package}.{name}" for name in names.split()) for package, names in CYCLES
     }

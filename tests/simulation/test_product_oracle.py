@@ -17,7 +17,7 @@ from tests.simulation.harness.product.single_node import SingleNode
 
 from perdure import Retry
 from perdure.sdk.runtime import waiting
-from perdure.sdk.runtime.saga_scopes import SagaScopes
+from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.threads import HandlerThread
 
 HOTEL = t.Saga(3, (t.Book(4, t.Step(1, "flaky", backoff=2), refund=t.Step(2)), t.Sleep(5, 20)))

@@ -3,8 +3,8 @@
 import asyncio
 
 from perdure.sdk.api.middleware import around_handlers
+from perdure.sdk.detectors import guard
 from perdure.sdk.errors import TerminalError
-from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.check.problems import ReplayProblem, blame_middleware, explain_refusal
 

@@ -15,7 +15,7 @@ from types import CodeType, ModuleType
 from typing import Any
 
 from perdure.sdk.api.handlers import Handler, Object, Service, ServiceLike, declared
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serving import loaded_code
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.description import (

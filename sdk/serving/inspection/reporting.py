@@ -13,7 +13,7 @@ from perdure.proto.inspection import (
     InspectedStack,
     InspectionReport,
 )
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.serving.base_app import BaseApp

@@ -13,10 +13,10 @@ from tests.sdk.fleet_program import (
 from perdure import AesGcmCodec, step
 from perdure.embed.check import journals
 from perdure.proto.frames import encode_frame
+from perdure.sdk.detectors import changed_arguments
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.fingerprints import take_fingerprint
-from perdure.sdk.runtime import changed_arguments
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording, ReplayResult
 

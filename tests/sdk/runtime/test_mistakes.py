@@ -40,8 +40,9 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.handlers import Handler
+from perdure.sdk.detectors import guard
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime import guard, loop
+from perdure.sdk.runtime import loop
 from perdure.sdk.steps.current_step import current_step
 
 

@@ -208,7 +208,9 @@ async def hang() -> None:
     ids=["failed", "slow", "slow handle"],
 )
 def test_stored_result_is_only_logged(start, message, caplog, monkeypatch):
-    monkeypatch.setattr("perdure.sdk.runtime.awaited.UNAWAITED_WAIT_MS", None)  # waiting would fail
+    monkeypatch.setattr(
+        "perdure.sdk.detectors.awaited.UNAWAITED_WAIT_MS", None
+    )  # waiting would fail
 
     @make
     def buy() -> str:

@@ -9,7 +9,7 @@ import pytest
 from tests.sdk.handler_runs import make, run
 
 from perdure import Retry, step
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serialization import copies
 
 KEPT = list[int]()

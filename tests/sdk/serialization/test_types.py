@@ -28,8 +28,8 @@ from pydantic_core import core_schema
 from typing_extensions import TypeAliasType
 
 from perdure import Service
+from perdure.sdk.detectors import guard
 from perdure.sdk.errors import TerminalError
-from perdure.sdk.runtime import guard
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.serialization.copies import copy_value
 from perdure.sdk.serialization.signature import read_signature

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 from tests.sdk.handler_runs import make, run
 
 from perdure import signal
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
 

@@ -19,7 +19,7 @@ from tests.sdk.handler_runs import make, run
 from perdure import Object, Retry, Service, handler, mapping, state, step
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.sdk.api.handlers import Handler
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.serialization.copies import copy_value
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.sdk.handler_runs import make, run
 
 from perdure import step, sync
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 from perdure.sdk.steps import unrecorded_steps
 
 REPORT = r"test_unrecorded_steps\.py:\d+ in .* runs step bill in another thread"

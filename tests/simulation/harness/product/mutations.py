@@ -53,7 +53,7 @@ from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime import handler_attempt
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.retry_delays import RetryDelays, WaitingStep
-from perdure.sdk.runtime.saga_scopes import SagaScopes
+from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.step_reporter import StepReporter
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.serialization.error_codec import to_failure

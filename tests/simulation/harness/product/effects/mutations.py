@@ -33,8 +33,8 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.runtime import handler_attempt
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.runs import RunState
-from perdure.sdk.runtime.saga_reports import SagaReports
-from perdure.sdk.runtime.saga_scopes import SagaScopes
+from perdure.sdk.runtime.sagas.saga_reports import SagaReports
+from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 
 _sleep, _send, _decide = commands.sleep, commands.send, retries.decide

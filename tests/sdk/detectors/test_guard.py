@@ -18,7 +18,7 @@ import pytest
 from pydantic import BaseModel, Field
 from tests.sdk.handler_runs import make, run
 
-from perdure.sdk.runtime import guard
+from perdure.sdk.detectors import guard
 
 
 @pytest.fixture(autouse=True)

@@ -20,10 +20,10 @@ from types import CodeType, FrameType
 from typing import Any, NoReturn
 
 from perdure.sdk import strict_mode
+from perdure.sdk.detectors.awaited import WatchedTask, note_concurrent
+from perdure.sdk.detectors.global_updates import find_updates, warn_of_repeated_updates
 from perdure.sdk.errors import OutsideStep
-from perdure.sdk.runtime.awaited import WatchedTask, note_concurrent
 from perdure.sdk.runtime.default_values import is_in_recorded_factory
-from perdure.sdk.runtime.global_updates import find_updates, warn_of_repeated_updates
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
 from perdure.sdk.runtime.stdlib_patches import thread_observers
 from perdure.sdk.source_location import find_user_code, is_users

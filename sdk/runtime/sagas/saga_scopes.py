@@ -17,17 +17,17 @@ from perdure.proto.frames import MessageType
 from perdure.proto.runs import SAGA_SCOPE
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.protocol.commands import Command, as_compensation
-from perdure.sdk.runtime.abandoned_sagas import AbandonedSagas, Operation
 from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
-from perdure.sdk.runtime.cancelled_faults import CancelledFaults
-from perdure.sdk.runtime.group_faults import GroupFaults
 from perdure.sdk.runtime.handler_attempt import (
     HandlerAttempt,
     is_in_handler,
     running_handler_attempt,
 )
-from perdure.sdk.runtime.saga_reports import SagaReports
-from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
+from perdure.sdk.runtime.sagas.abandoned_sagas import AbandonedSagas, Operation
+from perdure.sdk.runtime.sagas.cancelled_faults import CancelledFaults
+from perdure.sdk.runtime.sagas.group_faults import GroupFaults
+from perdure.sdk.runtime.sagas.saga_reports import SagaReports
+from perdure.sdk.runtime.sagas.scopes import Scope, ScopeTree, Task
 
 
 class _Cleanup(msgspec.Struct, eq=False):

@@ -15,7 +15,7 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.fingerprints import take_fingerprint
 from perdure.sdk.protocol.journal import Journal
-from perdure.sdk.runtime.saga_reports import SagaReports
+from perdure.sdk.runtime.sagas.saga_reports import SagaReports
 
 Operation = tuple[str, str, tuple[Any, ...], dict[str, Any]]
 """A step's or handler's name, its object's key or "", and its arguments."""

@@ -18,7 +18,7 @@ from perdure.sdk.protocol.commands import CANCEL_SIGNAL, Command
 from perdure.sdk.runtime.asyncio_internals import error_of, make_failed
 from perdure.sdk.runtime.causes import drop_failure, find_result
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.runtime.scopes import Scope, ScopeTree, Task
+from perdure.sdk.runtime.sagas.scopes import Scope, ScopeTree, Task
 
 _NAME = SAGA_CANCELLED.encode()
 

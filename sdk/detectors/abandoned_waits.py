@@ -12,9 +12,9 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.proto.frames import MessageType
+from perdure.sdk.detectors.awaited import note_waiting
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.asyncio_internals import add_mixin
-from perdure.sdk.runtime.awaited import note_waiting
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.waiting import find_unattended, has_lost_race
 from perdure.sdk.source_location import is_users

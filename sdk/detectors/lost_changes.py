@@ -14,8 +14,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from perdure.sdk import mistakes, strict_mode
+from perdure.sdk.detectors.object_graph import Part, is_reachable, take_snapshot
 from perdure.sdk.runtime.loop import DurableFuture
-from perdure.sdk.runtime.object_graph import Part, is_reachable, take_snapshot
 from perdure.sdk.serialization.copies import ATOMS
 from perdure.sdk.source_location import describe_function
 

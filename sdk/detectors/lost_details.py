@@ -13,8 +13,8 @@ from operator import length_hint
 from types import FunctionType
 from typing import Any
 
+from perdure.sdk.detectors.global_updates import find_updates
 from perdure.sdk.mistakes import isolating_check, warn_of_mistake
-from perdure.sdk.runtime.global_updates import find_updates
 from perdure.sdk.serialization.copies import Items
 from perdure.sdk.serialization.round_trip import pair_parts
 from perdure.sdk.serialization.signature import result_type

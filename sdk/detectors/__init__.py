@@ -1,0 +1,1 @@
+"""Watches handlers and steps for likely mistakes. No replay depends on this package."""

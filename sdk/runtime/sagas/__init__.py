@@ -1,0 +1,1 @@
+"""Decides when sagas compensate, and records that in the journal."""
