@@ -15,6 +15,7 @@ from perdure.embed.check.read_ahead import Admin, ReadAhead
 from perdure.proto.frames import HEADER_BYTES, Frame, FrameReader, MessageType, encode_frame
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import START_KNOWN_ENTRIES, START_RANDOM_SEED, START_RUN
 from perdure.sdk.serving.manifest import PROTOCOL_MAX
 from perdure.sdk.serving.replay import Recording
 
@@ -28,8 +29,7 @@ _GONE = (
 # These errors affect only one journal: no deployment serves it, or it is too large for an older
 # server.
 _UNAVAILABLE = (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY)
-_KNOWN_ENTRIES_FIELD = 3  # of StartMessage
-_RUN_FIELDS = (9, 1010)  # the seed and the run, which together identify a journal
+_RUN_FIELDS = (START_RANDOM_SEED, START_RUN)  # together, they identify a journal
 _FETCHES_MAX = 3  # a handler may continue as new faster than its journal can be fetched
 
 
@@ -90,7 +90,7 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
         frames = await _fetch_page(admin, invocation, 0)
         if not frames:
             raise _journal_gone(invocation)
-        count = 1 + dict(wire.fields(frames[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
+        count = 1 + dict(wire.fields(frames[0].payload)).get(START_KNOWN_ENTRIES, 0)
         is_paged = len(frames) < count
         while len(frames) < count and (page := await _fetch_page(admin, invocation, len(frames))):
             frames += page
@@ -117,7 +117,7 @@ def trim_journal(content: bytes) -> bytes | None:
     if not frames or frames[0].type != MessageType.START:
         return None
     try:
-        count = 1 + dict(wire.fields(frames[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
+        count = 1 + dict(wire.fields(frames[0].payload)).get(START_KNOWN_ENTRIES, 0)
     except wire.InvalidMessage:
         return None
     if len(frames) < count:

@@ -11,6 +11,7 @@ from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.testing.virtual_time import VirtualClock
 from perdure.proto.frames import FrameReader, MessageType, encode_frame
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import SEND_INVOKE_TIME, SLEEP_WAKE_UP_TIME
 from perdure.web.exchange import Exchange
 
 Message = MutableMapping[str, Any]
@@ -19,7 +20,10 @@ AsgiApplication = Callable[
     Awaitable[None],
 ]
 # The command fields that contain a timestamp computed by the service.
-_MOMENTS: dict[int, int] = {MessageType.SLEEP_COMMAND: 1, MessageType.ONE_WAY_CALL_COMMAND: 4}
+_MOMENTS: dict[int, int] = {
+    MessageType.SLEEP_COMMAND: SLEEP_WAKE_UP_TIME,
+    MessageType.ONE_WAY_CALL_COMMAND: SEND_INVOKE_TIME,
+}
 
 
 class AsgiService:

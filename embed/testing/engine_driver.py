@@ -34,6 +34,13 @@ from perdure.sdk.detectors import guard
 from perdure.sdk.errors import Failure, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import (
+    COMMAND_NAME,
+    COMMAND_RESULT_ID,
+    NOTIFICATION_COMPLETION_ID,
+    NOTIFICATION_SIGNAL_IDX,
+    NOTIFICATION_SIGNAL_NAME,
+)
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.check.checker import Checker
@@ -44,8 +51,12 @@ from perdure.sdk.steps.runners import run_async
 T = TypeVar("T")
 RunT = TypeVar("RunT", bound=RunState[Any])
 
-_COMMAND_FIELDS = (11, 12)  # the completion ID and the name
-_NOTIFICATION_FIELDS = (1, 2, 3)  # the completion ID, or a signal's index or name
+_COMMAND_FIELDS = (COMMAND_RESULT_ID, COMMAND_NAME)
+_NOTIFICATION_FIELDS = (
+    NOTIFICATION_COMPLETION_ID,
+    NOTIFICATION_SIGNAL_IDX,
+    NOTIFICATION_SIGNAL_NAME,
+)
 _JSON = {"content-type": "application/json"}
 _LOGGED_FINDINGS = ("arguments", "error class", "signal")  # these don't fail a test
 

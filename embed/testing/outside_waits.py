@@ -11,8 +11,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.gateway import LocalPartition
 from perdure.proto.frames import MessageType
 from perdure.sdk.protocol import wire
-
-_COMPLETION = 11  # the field number of the completion ID in a GetPromise command
+from perdure.sdk.protocol.field_numbers import COMMAND_RESULT_ID
 
 RunId = tuple[InvocationId, int]
 """Identifies a run by its invocation ID and the log position (LSN) at which it was accepted."""
@@ -84,4 +83,4 @@ def _find_promises(store: PartitionStore, invocation: bytes) -> set[int]:
     """Returns the completion ids of the promises that an invocation has requested."""
     entries = [entry for _, entry in store.journal.scan(invocation)]
     asked = [each for each in entries if each.type == MessageType.GET_PROMISE_COMMAND]
-    return {dict(wire.fields(entry.payload))[_COMPLETION] for entry in asked}
+    return {dict(wire.fields(entry.payload))[COMMAND_RESULT_ID] for entry in asked}

@@ -16,6 +16,7 @@ from perdure.sdk.api.states import (
     states_of,
 )
 from perdure.sdk.protocol import commands, wire
+from perdure.sdk.protocol.field_numbers import STATE_KEYS_KEYS
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.default_values import with_recorded_defaults
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -231,5 +232,6 @@ def _fields_outside(owner: type[Any], prefix: str) -> list[str]:
 
 
 def _read_keys(prefix: str, notification: Notification) -> list[str]:
-    found = [content.decode() for field, content in wire.fields(notification.content) if field == 1]
+    fields = wire.fields(notification.content)
+    found = [content.decode() for field, content in fields if field == STATE_KEYS_KEYS]
     return [name.removeprefix(prefix) for name in found if name.startswith(prefix)]

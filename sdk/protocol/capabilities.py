@@ -8,6 +8,17 @@ from collections.abc import Container
 
 import msgspec
 
+from perdure.sdk.protocol.field_numbers import (
+    START_ATTEMPTS_REPORT,
+    START_LABELS,
+    START_MARKED_STEPS,
+    START_RUN,
+    START_STEP_REPORT,
+    START_SUPPORTS_HOSTS,
+    START_TRACKS_SAGAS,
+    START_WAKES_ON_NOTIFICATIONS,
+)
+
 
 class Capabilities(msgspec.Struct, frozen=True, gc=False):
     """The extensions that the SDK may use during one attempt."""
@@ -27,20 +38,21 @@ class Capabilities(msgspec.Struct, frozen=True, gc=False):
 
 def read_capabilities(fields: Container[int]) -> Capabilities:
     """Returns the capabilities of a server whose Start message has these field numbers."""
-    stores_failed_attempts, supports_hosts = 1032 in fields, 1038 in fields
+    stores_failed_attempts = START_ATTEMPTS_REPORT in fields
+    supports_hosts = START_SUPPORTS_HOSTS in fields
     # Retry times and the attempt history have no fields of their own. Like named hosts, they
     # require apply version 7.
     stores_attempt_details = stores_failed_attempts and supports_hosts
     return Capabilities(
-        is_worker_connection=1001 in fields,
-        knows_runs=1010 in fields,
-        supports_labels=1020 in fields,
+        is_worker_connection=START_STEP_REPORT in fields,
+        knows_runs=START_RUN in fields,
+        supports_labels=START_LABELS in fields,
         supports_hosts=supports_hosts,
         stores_failed_attempts=stores_failed_attempts,
         keeps_retry_times=stores_attempt_details,
         has_attempt_history=stores_attempt_details,
-        wakes_on_notifications=1039 in fields,
-        stores_step_marks=1050 in fields,
-        stores_unread_signals=1039 in fields,
-        tracks_sagas=1130 in fields,
+        wakes_on_notifications=START_WAKES_ON_NOTIFICATIONS in fields,
+        stores_step_marks=START_MARKED_STEPS in fields,
+        stores_unread_signals=START_WAKES_ON_NOTIFICATIONS in fields,
+        tracks_sagas=START_TRACKS_SAGAS in fields,
     )

@@ -15,32 +15,48 @@ from perdure.proto.frames import MessageType
 from perdure.proto.runs import ANNOUNCEMENT_SUFFIX, USER_STEP_FIELD
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import (
+    CALL_HANDLER_NAME,
+    CALL_IS_COMPENSATION,
+    CALL_PARAMETER,
+    CALL_SERVICE_NAME,
+    CALL_SIGNALS_DIGEST,
+    CALL_UNDOES_FROM,
+    COMMAND_CALLEE_ID,
+    COMMAND_FAILURE,
+    COMMAND_NAME,
+    COMMAND_RESULT_ID,
+    COMMAND_SUBJECT,
+    COMMAND_VALUE,
+    COMMAND_VOID,
+    COMPLETION_FAILURE,
+    COMPLETION_VALUE,
+    GET_KEYS_KEY_PREFIX,
+    OUTPUT_ENDING,
+    PAIR_KEY,
+    PAIR_VALUE,
+    RUN_CALLED_AT,
+    SDK_ABANDONED_SAGAS,
+    SDK_AT_MOST_ONCE,
+    SDK_EARLIER_ERROR,
+    SDK_ENCODED_FINGERPRINT,
+    SDK_FINGERPRINT,
+    SDK_IS_DISTINCT,
+    SDK_REFUNDED_SAGA,
+    SEND_INVOKE_TIME,
+    SET_STATE_VALUE,
+    SIGNAL_IDX,
+    SIGNAL_IS_PROPAGATED,
+    SIGNAL_NAME,
+    SLEEP_WAKE_UP_TIME,
+)
 
 CANCEL_SIGNAL = 1
 _RUN = int(MessageType.RUN_COMMAND)
 
-# Field numbers, from proto/service.proto. These mean the same in every command that has them:
-_SUBJECT = 1  # the key of state or of a promise, or the id of an invocation or awakeable
-_CALLEE_ID_COMPLETION, _RESULT_COMPLETION, _NAME = 10, 11, 12
-_VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager read of state
-_EARLIER_ERROR, _ABANDONED_SAGAS, _REFUNDED_SAGA = 1022, 1023, 1024  # SDK extensions
-# These belong to particular commands:
-_STATE_VALUE = 3
-_ENDING = _IS_COMPENSATION = _KEY_PREFIX = 1000
-_UNDOES_FROM = 1003
-_DIGEST = 1004
-_WAKE_UP_TIME, _IS_DISTINCT = 1, 1005
-_CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
-# SDK extensions of the run command. A field number below 16 saves a byte in every step.
-_FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
-_AT_MOST_ONCE = 1002
-_AT_MOST_ONCE_FIELD = wire.number(_AT_MOST_ONCE, 1)
-_COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # the result of a promise or awakeable
-_SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
-_SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
-_HEADER_NAME, _HEADER_VALUE = 1, 2
+_AT_MOST_ONCE_FIELD = wire.number(SDK_AT_MOST_ONCE, 1)
 
-FINGERPRINT_KEY = bytes((_FINGERPRINT << 3,))
+FINGERPRINT_KEY = bytes((SDK_FINGERPRINT << 3,))
 """The protobuf tag for a fingerprint, which is appended to a run command as a ready-made varint."""
 
 
@@ -79,7 +95,7 @@ def _target(service: str, handler: str, key: str = "") -> str:
 
 
 def _about(template: str) -> _Kind:
-    return _Kind((_SUBJECT,), template.format)
+    return _Kind((COMMAND_SUBJECT,), template.format)
 
 
 _KINDS: dict[int, _Kind] = {
@@ -90,7 +106,8 @@ _KINDS: dict[int, _Kind] = {
     MessageType.CLEAR_STATE_COMMAND: _about('removal of state "{}"'),
     MessageType.CLEAR_ALL_STATE_COMMAND: _Kind((), lambda: "removal of all state"),
     MessageType.GET_LAZY_STATE_KEYS_COMMAND: _Kind(
-        (_KEY_PREFIX,), lambda prefix: "list of state keys" + (prefix and f' under "{prefix}"')
+        (GET_KEYS_KEY_PREFIX,),
+        lambda prefix: "list of state keys" + (prefix and f' under "{prefix}"'),
     ),
     MessageType.GET_EAGER_STATE_KEYS_COMMAND: _Kind((), lambda: "list of state keys"),
     MessageType.GET_PROMISE_COMMAND: _about('wait for promise "{}"'),
@@ -98,13 +115,13 @@ _KINDS: dict[int, _Kind] = {
     MessageType.COMPLETE_PROMISE_COMMAND: _about('result of promise "{}"'),
     MessageType.SLEEP_COMMAND: _Kind((), lambda: "timer"),
     MessageType.CALL_COMMAND: _Kind(
-        (_SERVICE, _HANDLER, _CALL.key), lambda *t: f"call to {_target(*t)}"
+        (CALL_SERVICE_NAME, CALL_HANDLER_NAME, _CALL.key), lambda *t: f"call to {_target(*t)}"
     ),
     MessageType.ONE_WAY_CALL_COMMAND: _Kind(
-        (_SERVICE, _HANDLER, _SEND.key), lambda *t: f"send to {_target(*t)}"
+        (CALL_SERVICE_NAME, CALL_HANDLER_NAME, _SEND.key), lambda *t: f"send to {_target(*t)}"
     ),
     MessageType.SEND_SIGNAL_COMMAND: _about("signal to {}"),
-    MessageType.RUN_COMMAND: _Kind((_NAME,), 'step "{}"'.format),
+    MessageType.RUN_COMMAND: _Kind((COMMAND_NAME,), 'step "{}"'.format),
     MessageType.ATTACH_INVOCATION_COMMAND: _about("wait for {}"),
     MessageType.GET_INVOCATION_OUTPUT_COMMAND: _about("peek at {}"),
     MessageType.COMPLETE_AWAKEABLE_COMMAND: _about("result of {}"),
@@ -112,16 +129,18 @@ _KINDS: dict[int, _Kind] = {
 
 # The field that holds a command's argument or value. Only a call's isn't wrapped in a ``Value``.
 _VALUES: dict[int, int] = {
-    MessageType.OUTPUT_COMMAND: _VALUE,
-    MessageType.SET_STATE_COMMAND: _STATE_VALUE,
-    MessageType.CALL_COMMAND: _PARAMETER,
-    MessageType.ONE_WAY_CALL_COMMAND: _PARAMETER,
-    MessageType.COMPLETE_PROMISE_COMMAND: _COMPLETION_VALUE,
-    MessageType.COMPLETE_AWAKEABLE_COMMAND: _COMPLETION_VALUE,
+    MessageType.OUTPUT_COMMAND: COMMAND_VALUE,
+    MessageType.SET_STATE_COMMAND: SET_STATE_VALUE,
+    MessageType.CALL_COMMAND: CALL_PARAMETER,
+    MessageType.ONE_WAY_CALL_COMMAND: CALL_PARAMETER,
+    MessageType.COMPLETE_PROMISE_COMMAND: COMPLETION_VALUE,
+    MessageType.COMPLETE_AWAKEABLE_COMMAND: COMPLETION_VALUE,
     MessageType.SEND_SIGNAL_COMMAND: wire.VALUE,
 }
 _CALLS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
-_STREAM_APPEND = wire.text(_SERVICE, "perdure.Streams") + wire.text(_HANDLER, "append")
+_STREAM_APPEND = wire.text(CALL_SERVICE_NAME, "perdure.Streams") + wire.text(
+    CALL_HANDLER_NAME, "append"
+)
 _SHOWN_MAX = 80
 _FINGERPRINT_JSON = re.compile(rb'\s*"([0-9a-f]{8})"\s*')
 _TIME = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d[\d:.]*(?:Z|[+-]\d\d:\d\d)?")
@@ -165,7 +184,7 @@ def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
     if recorded.kind != now.kind:
         return False
     kind = _KINDS[now.kind]
-    ids = (dict(wire.fields(each.payload)).get(_RESULT_COMPLETION) for each in (recorded, now))
+    ids = (dict(wire.fields(each.payload)).get(COMMAND_RESULT_ID) for each in (recorded, now))
     if next(ids) != next(ids):
         return False
     old, new = _identity(recorded, kind), _identity(now, kind)
@@ -191,8 +210,11 @@ def starts(command: Command, name: str) -> bool:
     """Returns whether a command starts a step or handler with the given name."""
     fields = dict(wire.fields(command.payload))
     if command.kind in _CALLS:
-        return bool(fields.get(_HANDLER) == name.encode())
-    return is_run(command) and fields.get(_NAME, b"").decode() in (name, name + ANNOUNCEMENT_SUFFIX)
+        return bool(fields.get(CALL_HANDLER_NAME) == name.encode())
+    return is_run(command) and fields.get(COMMAND_NAME, b"").decode() in (
+        name,
+        name + ANNOUNCEMENT_SUFFIX,
+    )
 
 
 def has_arguments(command: Command) -> bool:
@@ -203,7 +225,7 @@ def has_arguments(command: Command) -> bool:
 
 def read_completion(command: Command) -> int:
     """Returns the completion ID that identifies a command's result, or 0 if there is none."""
-    completion: int = dict(wire.fields(command.payload)).get(_RESULT_COMPLETION, 0)
+    completion: int = dict(wire.fields(command.payload)).get(COMMAND_RESULT_ID, 0)
     return completion
 
 
@@ -217,8 +239,8 @@ def read_host(command: Command) -> bytes:
     field = (_CALL if command.kind == MessageType.CALL_COMMAND else _SEND).headers
     headers = (content for number, content in wire.fields(command.payload) if number == field)
     for header in (dict(wire.fields(content)) for content in headers):
-        if header.get(_HEADER_NAME) == HOST_HEADER.encode():
-            return bytes(header.get(_HEADER_VALUE, b""))
+        if header.get(PAIR_KEY) == HOST_HEADER.encode():
+            return bytes(header.get(PAIR_VALUE, b""))
     return b""
 
 
@@ -245,7 +267,7 @@ def _identity(command: Command, kind: _Kind) -> list[str]:
 
 
 def run(completion: int, name: str) -> Command:
-    return Command(_RUN, wire.number(_RESULT_COMPLETION, completion) + _encode_step_name(name))
+    return Command(_RUN, wire.number(COMMAND_RESULT_ID, completion) + _encode_step_name(name))
 
 
 def timed_run(completion: int, name: str, now_ms: int) -> Command:
@@ -253,7 +275,7 @@ def timed_run(completion: int, name: str, now_ms: int) -> Command:
 
     Replays ignore the timestamp, so the command is interchangeable with one from ``run()``.
     """
-    return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
+    return Command(_RUN, run(completion, name).payload + wire.number(RUN_CALLED_AT, now_ms))
 
 
 def at_most_once(command: Command) -> Command:
@@ -263,7 +285,7 @@ def at_most_once(command: Command) -> Command:
 
 def is_at_most_once(command: Command) -> bool:
     payload = command.payload
-    return _AT_MOST_ONCE_FIELD in payload and (_AT_MOST_ONCE, 1) in wire.fields(payload)
+    return _AT_MOST_ONCE_FIELD in payload and (SDK_AT_MOST_ONCE, 1) in wire.fields(payload)
 
 
 def as_user_step(command: Command) -> Command:
@@ -274,12 +296,14 @@ def as_user_step(command: Command) -> Command:
 def with_digest(command: Command, digest: bytes) -> Command:
     """Adds a digest of what has led to a step or call, if there is one. Replays ignore it."""
     return (
-        Command(command.kind, command.payload + wire.data(_DIGEST, digest)) if digest else command
+        Command(command.kind, command.payload + wire.data(CALL_SIGNALS_DIGEST, digest))
+        if digest
+        else command
     )
 
 
 def read_digest(command: Command) -> bytes:
-    digest: bytes = dict(wire.fields(command.payload)).get(_DIGEST, b"")
+    digest: bytes = dict(wire.fields(command.payload)).get(CALL_SIGNALS_DIGEST, b"")
     return digest
 
 
@@ -288,7 +312,7 @@ def called_at_ms(command: Command) -> int:
 
     Only commands built by ``timed_run()`` include the time. Returns 0 for other commands.
     """
-    found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
+    found: int = dict(wire.fields(command.payload)).get(RUN_CALLED_AT, 0)
     return found
 
 
@@ -298,7 +322,7 @@ def encode_fingerprint(fingerprint: bytes, encode: Callable[[bytes], bytes]) -> 
     ``encode`` applies the payload codec, and receives the fingerprint as a JSON string.
     """
     # A codec may expect JSON, like any other payload.
-    return wire.data(_ENCODED_FINGERPRINT, encode(b'"%b"' % fingerprint.hex().encode()))
+    return wire.data(SDK_ENCODED_FINGERPRINT, encode(b'"%b"' % fingerprint.hex().encode()))
 
 
 def parse_fingerprint(decoded: bytes) -> bytes:
@@ -318,8 +342,8 @@ def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
     is None. Both are None if the command has no fingerprint.
     """
     fields = dict(wire.fields(run.payload))
-    if (number := fields.get(_FINGERPRINT)) is None:
-        return None, fields.get(_ENCODED_FINGERPRINT)
+    if (number := fields.get(SDK_FINGERPRINT)) is None:
+        return None, fields.get(SDK_ENCODED_FINGERPRINT)
     # Leading zeros are restored, because a fingerprint always has four bytes.
     low = (number >> shift & 127 | 128 for shift in (0, 7, 14))
     return bytes((*low, number >> 21 & 127)), None
@@ -327,19 +351,19 @@ def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
 
 @lru_cache(maxsize=4096)
 def _encode_step_name(name: str) -> bytes:
-    return wire.text(_NAME, name)
+    return wire.text(COMMAND_NAME, name)
 
 
 def sleep(completion: int, due_ms: int, *, is_distinct: bool = False) -> Command:
-    payload = wire.number(_WAKE_UP_TIME, due_ms) + wire.number(_RESULT_COMPLETION, completion)
+    payload = wire.number(SLEEP_WAKE_UP_TIME, due_ms) + wire.number(COMMAND_RESULT_ID, completion)
     if is_distinct:
-        payload += wire.number(_IS_DISTINCT, 1)
+        payload += wire.number(SDK_IS_DISTINCT, 1)
     return Command(MessageType.SLEEP_COMMAND, payload)
 
 
 def is_distinct_sleep(command: Command) -> bool:
     """Returns whether a timer fires separately from equal ones (see ``runtime/timers.py``)."""
-    return _IS_DISTINCT in dict(wire.fields(command.payload))
+    return SDK_IS_DISTINCT in dict(wire.fields(command.payload))
 
 
 _NO_OPTIONS = [None, None, None]
@@ -361,8 +385,8 @@ class Request(NamedTuple):
 def call(request: Request, *, id_completion: int, completion: int) -> Command:
     payload = (
         _encode_request(request, _CALL)
-        + wire.number(_CALLEE_ID_COMPLETION, id_completion)
-        + wire.number(_RESULT_COMPLETION, completion)
+        + wire.number(COMMAND_CALLEE_ID, id_completion)
+        + wire.number(COMMAND_RESULT_ID, completion)
     )
     return Command(MessageType.CALL_COMMAND, payload)
 
@@ -372,10 +396,8 @@ def send(request: Request, *, id_completion: int, due_ms: int) -> Command:
 
     The call starts at ``due_ms``, or immediately if ``due_ms`` is 0.
     """
-    due = wire.number(_INVOKE_TIME, due_ms) if due_ms else b""
-    payload = _encode_request(request, _SEND, due) + wire.number(
-        _CALLEE_ID_COMPLETION, id_completion
-    )
+    due = wire.number(SEND_INVOKE_TIME, due_ms) if due_ms else b""
+    payload = _encode_request(request, _SEND, due) + wire.number(COMMAND_CALLEE_ID, id_completion)
     return Command(MessageType.ONE_WAY_CALL_COMMAND, payload)
 
 
@@ -383,7 +405,7 @@ def _encode_request(request: Request, fields: _RequestFields, due: bytes = b"") 
     service, handler, key, argument, headers, *options = request
     encoded = _encode_target(service, handler)
     if argument:
-        encoded += wire.data(_PARAMETER, argument)
+        encoded += wire.data(CALL_PARAMETER, argument)
     encoded += due
     if headers:
         encoded += wire.headers(fields.headers, headers)
@@ -398,11 +420,11 @@ def _encode_request(request: Request, fields: _RequestFields, due: bytes = b"") 
 
 @lru_cache(maxsize=4096)
 def _encode_target(service: str, handler: str) -> bytes:
-    return wire.text(_SERVICE, service) + wire.text(_HANDLER, handler)
+    return wire.text(CALL_SERVICE_NAME, service) + wire.text(CALL_HANDLER_NAME, handler)
 
 
 def signal(target: str, name: str, result: bytes | Failure) -> Command:
-    payload = wire.text(_SUBJECT, target) + wire.data(_SIGNAL_NAME, name.encode())
+    payload = wire.text(COMMAND_SUBJECT, target) + wire.data(SIGNAL_NAME, name.encode())
     content = _encode_result(result, wire.VALUE, wire.FAILURE)
     return Command(MessageType.SEND_SIGNAL_COMMAND, payload + content)
 
@@ -413,14 +435,16 @@ def cancel(target: str, is_propagated: bool = False) -> Command:
     Set ``is_propagated`` if the caller has merely stopped waiting for the result. Such a
     cancellation never interrupts the target's cleanup.
     """
-    payload = wire.text(_SUBJECT, target) + wire.number(_SIGNAL_NUMBER, CANCEL_SIGNAL)
-    mark = wire.number(_IS_PROPAGATED, 1) if is_propagated else b""
+    payload = wire.text(COMMAND_SUBJECT, target) + wire.number(SIGNAL_IDX, CANCEL_SIGNAL)
+    mark = wire.number(SIGNAL_IS_PROPAGATED, 1) if is_propagated else b""
     return Command(MessageType.SEND_SIGNAL_COMMAND, payload + wire.data(wire.VOID, b"") + mark)
 
 
 def eager_get(key: str, content: bytes | None) -> Command:
-    result = wire.data(_VOID, b"") if content is None else wire.value(_VALUE, content)
-    return Command(MessageType.GET_EAGER_STATE_COMMAND, wire.data(_SUBJECT, key.encode()) + result)
+    result = wire.data(COMMAND_VOID, b"") if content is None else wire.value(COMMAND_VALUE, content)
+    return Command(
+        MessageType.GET_EAGER_STATE_COMMAND, wire.data(COMMAND_SUBJECT, key.encode()) + result
+    )
 
 
 def read_eager_get(command: Command) -> bytes | None:
@@ -429,27 +453,27 @@ def read_eager_get(command: Command) -> bytes | None:
     An eager read stores its result in the command itself, instead of waiting for a completion.
     """
     found = dict(wire.fields(command.payload))
-    return wire.read_value(found[_VALUE]) if _VALUE in found else None
+    return wire.read_value(found[COMMAND_VALUE]) if COMMAND_VALUE in found else None
 
 
 def lazy_get(completion: int, key: str) -> Command:
-    payload = wire.data(_SUBJECT, key.encode()) + wire.number(_RESULT_COMPLETION, completion)
+    payload = wire.data(COMMAND_SUBJECT, key.encode()) + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.GET_LAZY_STATE_COMMAND, payload)
 
 
 def list_keys(completion: int, prefix: str) -> Command:
     """Builds a request for state keys. Servers that don't support ``prefix`` return all keys."""
-    payload = wire.number(_RESULT_COMPLETION, completion) + wire.text(_KEY_PREFIX, prefix)
+    payload = wire.number(COMMAND_RESULT_ID, completion) + wire.text(GET_KEYS_KEY_PREFIX, prefix)
     return Command(MessageType.GET_LAZY_STATE_KEYS_COMMAND, payload)
 
 
 def set_state(key: str, content: bytes) -> Command:
-    payload = wire.data(_SUBJECT, key.encode()) + wire.value(_STATE_VALUE, content)
+    payload = wire.data(COMMAND_SUBJECT, key.encode()) + wire.value(SET_STATE_VALUE, content)
     return Command(MessageType.SET_STATE_COMMAND, payload)
 
 
 def clear_state(key: str) -> Command:
-    return Command(MessageType.CLEAR_STATE_COMMAND, wire.data(_SUBJECT, key.encode()))
+    return Command(MessageType.CLEAR_STATE_COMMAND, wire.data(COMMAND_SUBJECT, key.encode()))
 
 
 def clear_all() -> Command:
@@ -457,33 +481,37 @@ def clear_all() -> Command:
 
 
 def get_promise(completion: int, key: str) -> Command:
-    payload = wire.text(_SUBJECT, key) + wire.number(_RESULT_COMPLETION, completion)
+    payload = wire.text(COMMAND_SUBJECT, key) + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.GET_PROMISE_COMMAND, payload)
 
 
 def peek_promise(completion: int, key: str) -> Command:
-    payload = wire.text(_SUBJECT, key) + wire.number(_RESULT_COMPLETION, completion)
+    payload = wire.text(COMMAND_SUBJECT, key) + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.PEEK_PROMISE_COMMAND, payload)
 
 
 def complete_promise(completion: int, key: str, result: bytes | Failure) -> Command:
-    content = _encode_result(result, _COMPLETION_VALUE, _COMPLETION_FAILURE)
-    payload = wire.text(_SUBJECT, key) + content + wire.number(_RESULT_COMPLETION, completion)
+    content = _encode_result(result, COMPLETION_VALUE, COMPLETION_FAILURE)
+    payload = wire.text(COMMAND_SUBJECT, key) + content + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.COMPLETE_PROMISE_COMMAND, payload)
 
 
 def attach(completion: int, invocation: str) -> Command:
-    payload = wire.text(_SUBJECT, invocation) + wire.number(_RESULT_COMPLETION, completion)
+    payload = wire.text(COMMAND_SUBJECT, invocation) + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.ATTACH_INVOCATION_COMMAND, payload)
 
 
 def complete_awakeable(awakeable: str, result: bytes | Failure) -> Command:
-    content = _encode_result(result, _COMPLETION_VALUE, _COMPLETION_FAILURE)
-    return Command(MessageType.COMPLETE_AWAKEABLE_COMMAND, wire.text(_SUBJECT, awakeable) + content)
+    content = _encode_result(result, COMPLETION_VALUE, COMPLETION_FAILURE)
+    return Command(
+        MessageType.COMPLETE_AWAKEABLE_COMMAND, wire.text(COMMAND_SUBJECT, awakeable) + content
+    )
 
 
 def output(result: bytes | Failure) -> Command:
-    return Command(MessageType.OUTPUT_COMMAND, _encode_result(result, _VALUE, _FAILURE))
+    return Command(
+        MessageType.OUTPUT_COMMAND, _encode_result(result, COMMAND_VALUE, COMMAND_FAILURE)
+    )
 
 
 def as_compensation(command: Command, undoes_from: int) -> Command:
@@ -492,21 +520,23 @@ def as_compensation(command: Command, undoes_from: int) -> Command:
     ``undoes_from`` is the number of the first command in the saga's block. Bulk cancellations skip
     compensations, and reruns don't retain what they have undone.
     """
-    flag = b"" if is_run(command) else wire.number(_IS_COMPENSATION, 1)
-    return Command(command.kind, command.payload + flag + wire.number(_UNDOES_FROM, undoes_from))
+    flag = b"" if is_run(command) else wire.number(CALL_IS_COMPENSATION, 1)
+    return Command(
+        command.kind, command.payload + flag + wire.number(CALL_UNDOES_FROM, undoes_from)
+    )
 
 
 def is_compensation(command: Command) -> bool:
-    return _UNDOES_FROM in dict(wire.fields(command.payload))
+    return CALL_UNDOES_FROM in dict(wire.fields(command.payload))
 
 
 def encode_earlier_error(label: str) -> bytes:
     """Builds the field that names the retryable error which a command follows, if there is one."""
-    return wire.error_text(_EARLIER_ERROR, label) if label else b""
+    return wire.error_text(SDK_EARLIER_ERROR, label) if label else b""
 
 
 def read_earlier_error(command: Command) -> str:
-    label: bytes = dict(wire.fields(command.payload)).get(_EARLIER_ERROR, b"")
+    label: bytes = dict(wire.fields(command.payload)).get(SDK_EARLIER_ERROR, b"")
     return label.decode()
 
 
@@ -515,13 +545,13 @@ def encode_abandoned_sagas(count: int, refunded: int) -> bytes:
 
     ``refunded`` is the position among them of one whose compensation the handler has called, or 0.
     """
-    refund = wire.number(_REFUNDED_SAGA, refunded) if refunded else b""
-    return wire.number(_ABANDONED_SAGAS, count) + refund
+    refund = wire.number(SDK_REFUNDED_SAGA, refunded) if refunded else b""
+    return wire.number(SDK_ABANDONED_SAGAS, count) + refund
 
 
 def read_abandoned_sagas(command: Command) -> tuple[int, int]:
     fields = dict(wire.fields(command.payload))
-    return fields.get(_ABANDONED_SAGAS, 0), fields.get(_REFUNDED_SAGA, 0)
+    return fields.get(SDK_ABANDONED_SAGAS, 0), fields.get(SDK_REFUNDED_SAGA, 0)
 
 
 def with_ending(output: Command, ending: bytes) -> Command:
@@ -530,12 +560,12 @@ def with_ending(output: Command, ending: bytes) -> Command:
     The message tells the server how the run ended, for example with ``continue_as_new``. The server
     expects this message to be the command's first field.
     """
-    return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
+    return Command(output.kind, wire.data(OUTPUT_ENDING, ending) + output.payload)
 
 
 def read_output_failure(payload: bytes) -> Failure | None:
     """Returns the failure in an output command, or None if the handler succeeded."""
-    failed = dict(wire.fields(payload)).get(_FAILURE)
+    failed = dict(wire.fields(payload)).get(COMMAND_FAILURE)
     return None if failed is None else wire.read_failure(failed)
 
 

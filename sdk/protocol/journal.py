@@ -10,20 +10,17 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from perdure.core.escaping import escape
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
 from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.proto.rate_limits import RATE_LIMITED
-from perdure.proto.runs import DEFAULT_VALUES, MIX_UP_MARKER, Run, decode_run
+from perdure.proto.runs import DEFAULT_VALUES, MIX_UP_MARKER
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, Position
-from perdure.sdk.protocol.capabilities import Capabilities, read_capabilities
 from perdure.sdk.protocol.commands import (
     CANCEL_SIGNAL,
     FINGERPRINT_KEY,
@@ -34,8 +31,21 @@ from perdure.sdk.protocol.commands import (
     fits,
     has_arguments,
 )
+from perdure.sdk.protocol.field_numbers import (
+    INPUT_HEADERS,
+    INPUT_VALUE,
+    NOTIFICATION_COMPLETION_ID,
+    NOTIFICATION_SIGNAL_IDX,
+    NOTIFICATION_SIGNAL_NAME,
+    PAIR_KEY,
+    PAIR_VALUE,
+    PROPOSAL_FAILURE,
+    PROPOSAL_RESULT_COMPLETION_ID,
+    PROPOSAL_VALUE,
+)
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.sizes import check_size
+from perdure.sdk.protocol.start_message import Start, read_start
 from perdure.sdk.protocol.unrecorded_errors import FailedTurn, explain_vanished_error, label_error
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
 from perdure.sdk.source_location import find_user_code
@@ -48,7 +58,6 @@ _INPUT = int(MessageType.INPUT_COMMAND)
 _PROPOSAL = int(MessageType.PROPOSE_RUN_COMPLETION)
 _PROPOSAL_ACK = int(MessageType.PROPOSE_RUN_COMPLETION_ACK)
 _NOTIFICATION_FIRST = 0x8000
-_PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 _FIRST_SIGNAL = 17  # lower ones are reserved
 _MIX_UP_STEP = describe(commands.run(0, MIX_UP_MARKER))
 _DEFAULTS_NAME = DEFAULT_VALUES.encode()
@@ -58,45 +67,6 @@ _RERUN_ADVICE = (
     "An interrupted step was repeated with another step's arguments, so no order can match the "
     f"journal. Rerun the invocation from before the loop. {_ACCEPT_ADVICE}"
 )
-
-
-class Start(msgspec.Struct, frozen=True, gc=False):
-    """The server's first message in an attempt, with the invocation's ID, state and settings."""
-
-    id: bytes
-    name: str  # inv_...
-    known_entries: int
-    state: dict[str, bytes | None]  # None: the key is known to have no value
-    is_state_complete: bool
-    key: str
-    # The number of retries since the last recorded entry.
-    retries: int
-    seed: int
-    capabilities: Capabilities
-    scope: str = ""
-    declared_input: str | None = None  # the input declaration when the call was accepted
-    step_report: bytes | None = None  # the latest report; None if the server doesn't accept them
-    run: Run | None = None  # None in the first run
-    labels: str = ""
-    deadline_ms: int = 0
-    holdable_pools: bytes = b""
-    marked_steps: bytes = b""  # the steps whose reserved starts belong to this attempt
-    needs_retry_permit: bool = False  # this attempt hasn't counted against a rate limit
-    is_unique: bool = False
-    is_sticky: bool = False  # the invocation is already bound to this worker's host
-    new_code_delay_ms: int = 0  # 0 if the invocation may not wait for a deploy
-    last_accepted: int = 0  # the last command whose changed arguments an operator has accepted
-    attempts_report: bytes | None = None  # None if the server doesn't store step attempts
-    changed_keys: tuple[str, ...] = ()  # state that a rerun replays, and others have changed since
-    entries_at_suspension: int = 0  # the journal's length at the last suspension, if known
-    awaited_at_suspension: bytes = b""  # an encoded ``Awaited``, if known
-    installation: bytes = b""  # identifies the cluster, even after a restore
-    derived_at_ms: int = 0  # 0 unless a restore would repeat this run with the same seed
-
-    def step_key(self, completion: int, digest: bytes) -> str:
-        """Returns a step's idempotency key. ``digest`` is the one in its command, if any."""
-        # Some providers limit keys to 64 characters, so the digest must not make them longer.
-        return f"{self.name}-{self.seed ^ int.from_bytes(digest):x}-{completion}"
 
 
 class Journal:
@@ -189,7 +159,7 @@ class Journal:
                 self.received_notifications += 1
                 self.notifications.append(Notification(completion, None, None, b""))
             elif kind == _START:
-                self.start = _read_start(payload)
+                self.start = read_start(payload)
                 self.is_before_wake_up = self.start.entries_at_suspension > 0
                 self._last_accepted = self.start.last_accepted
             elif kind == _INPUT:
@@ -231,8 +201,14 @@ class Journal:
         return headers
 
     def read_all_headers(self) -> dict[str, str]:
-        pairs = (dict(wire.fields(header)) for field, header in self._input_fields if field == 1)
-        return {pair.get(1, b"").decode(): pair.get(2, b"").decode() for pair in pairs}
+        pairs = (
+            dict(wire.fields(header))
+            for field, header in self._input_fields
+            if field == INPUT_HEADERS
+        )
+        return {
+            pair.get(PAIR_KEY, b"").decode(): pair.get(PAIR_VALUE, b"").decode() for pair in pairs
+        }
 
     # --- From the code ----------------------------------------------------------------------------
 
@@ -550,9 +526,13 @@ class Journal:
         version 7, the server acknowledges every result.
         """
         if isinstance(result, bytes):
-            payload = wire.number(1, completion) + wire.data(_PROPOSED_VALUE, result)
+            payload = wire.number(PROPOSAL_RESULT_COMPLETION_ID, completion) + wire.data(
+                PROPOSAL_VALUE, result
+            )
         else:
-            payload = wire.number(1, completion) + wire.failure(_PROPOSED_FAILURE, result)
+            payload = wire.number(PROPOSAL_RESULT_COMPLETION_ID, completion) + wire.failure(
+                PROPOSAL_FAILURE, result
+            )
         self._output.append(encode_frame(_PROPOSAL, payload, REQUESTED_ACK if is_awaited else 0))
         self.has_unsent_value = True
         if self._failed_turn is not None and completion <= self._failed_turn.completions_before:
@@ -619,7 +599,7 @@ class Journal:
     def _read_input(self, payload: bytes) -> None:
         self._input_fields = wire.fields(payload)
         for field, content in self._input_fields:
-            if field == 14:
+            if field == INPUT_VALUE:
                 self.input = wire.read_value(content)
 
 
@@ -631,62 +611,16 @@ def _ignore_stored(_: bytes) -> None:
     """The default ``on_stored`` callback, for attempts without a stream channel."""
 
 
-def _read_start(payload: bytes) -> Start:
-    fields = wire.fields(payload)
-    found: dict[int, Any] = dict(fields)
-
-    def repeated(number: int) -> list[bytes]:
-        return [content for field, content in fields if field == number] if number in found else []
-
-    state: dict[str, bytes | None] = {}
-    for content in repeated(4):
-        entry = dict(wire.fields(content))
-        state[entry.get(1, b"").decode()] = entry.get(2, b"")
-    for content in repeated(1002):
-        state[content.decode()] = None
-    run = decode_run(found[1010]) if found.get(1010) else None
-    return Start(
-        id=found.get(1, b""),
-        name=found.get(2, b"").decode(),
-        known_entries=found.get(3, 0),
-        state=state,
-        is_state_complete=not found.get(5, 0),
-        key=found.get(6, b"").decode(),
-        retries=found.get(7, 0),
-        seed=found.get(9, 0) if run is None else run.seed,
-        capabilities=read_capabilities(found),
-        scope=found.get(10, b"").decode(),
-        declared_input=found[1000].decode() if 1000 in found else None,
-        step_report=found.get(1001),
-        run=run,
-        labels=found.get(1020, b"").decode(),
-        deadline_ms=found.get(1021, 0),
-        holdable_pools=found.get(1030, b""),
-        marked_steps=found.get(1050, b""),
-        needs_retry_permit=1040 in found,
-        is_unique=1031 in found,
-        is_sticky=1150 in found,
-        new_code_delay_ms=found.get(1097, 0),
-        last_accepted=found.get(1090, 0),
-        attempts_report=found.get(1032),
-        changed_keys=tuple(map(bytes.decode, repeated(1060))),
-        entries_at_suspension=found.get(1070, 0),
-        awaited_at_suspension=found.get(1071, b""),
-        installation=found.get(1110, b""),
-        derived_at_ms=found.get(1111, 0),
-    )
-
-
 def _read_notification(payload: bytes) -> Notification:
     completion: int | None = None
     signal: int | str | None = None
     kind, result = VOID, b""
     for field, content in wire.fields(payload):
-        if field == 1:
+        if field == NOTIFICATION_COMPLETION_ID:
             completion = content
-        elif field == 2:
+        elif field == NOTIFICATION_SIGNAL_IDX:
             signal = content
-        elif field == 3:
+        elif field == NOTIFICATION_SIGNAL_NAME:
             signal = content.decode()
         else:
             kind, result = field, content

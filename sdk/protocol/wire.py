@@ -10,13 +10,27 @@ from typing import Any
 from perdure.core.limits import MIB
 from perdure.proto.varints import encode_varint, read_varint
 from perdure.sdk.errors import Failure
+from perdure.sdk.protocol.field_numbers import (
+    ACK_COMPLETION_ID,
+    FAILURE_CODE,
+    FAILURE_MESSAGE,
+    FAILURE_METADATA,
+    NOTIFICATION_FAILURE,
+    NOTIFICATION_INVOCATION_ID,
+    NOTIFICATION_STATE_KEYS,
+    NOTIFICATION_VALUE,
+    NOTIFICATION_VOID,
+    PAIR_KEY,
+    PAIR_VALUE,
+    VALUE_CONTENT,
+)
 
 # Error text is truncated to this length, because exceeding the frame limit would hide the error.
 ERROR_TEXT_CHARACTERS_MAX = MIB
 
-
-VOID, VALUE, FAILURE, INVOCATION_ID, STATE_KEYS = 4, 5, 6, 16, 17
-"""Numbers of the fields that hold the result of a notification."""
+# The kind of a notification's result is the number of the field that holds it.
+VOID, VALUE, FAILURE = NOTIFICATION_VOID, NOTIFICATION_VALUE, NOTIFICATION_FAILURE
+INVOCATION_ID, STATE_KEYS = NOTIFICATION_INVOCATION_ID, NOTIFICATION_STATE_KEYS
 
 Fields = list[tuple[int, Any]]
 
@@ -51,7 +65,7 @@ def text(field: int, value: str) -> bytes:
 
 def value(field: int, content: bytes) -> bytes:
     """Encodes a field that holds a ``Value`` message, the protocol's wrapper for a payload."""
-    return data(field, data(1, content) if content else b"")
+    return data(field, data(VALUE_CONTENT, content) if content else b"")
 
 
 def failure(field: int, failed: Failure) -> bytes:
@@ -61,10 +75,12 @@ def failure(field: int, failed: Failure) -> bytes:
 
 def encode_failure(failed: Failure) -> bytes:
     metadata = b"".join(
-        data(3, data(1, key.encode()) + data(2, entry.encode()))
+        data(FAILURE_METADATA, data(PAIR_KEY, key.encode()) + data(PAIR_VALUE, entry.encode()))
         for key, entry in failed.metadata.items()
     )
-    return number(1, failed.code) + error_text(2, failed.message) + metadata
+    return (
+        number(FAILURE_CODE, failed.code) + error_text(FAILURE_MESSAGE, failed.message) + metadata
+    )
 
 
 def error_text(field: int, value: str) -> bytes:
@@ -77,7 +93,7 @@ def error_text(field: int, value: str) -> bytes:
 def headers(field: int, pairs: Mapping[str, str]) -> bytes:
     """Encodes a repeated ``Header`` field."""
     return b"".join(
-        data(field, data(1, name.encode()) + data(2, entry.encode()))
+        data(field, data(PAIR_KEY, name.encode()) + data(PAIR_VALUE, entry.encode()))
         for name, entry in pairs.items()
     )
 
@@ -145,27 +161,27 @@ def read_value(message: bytes) -> bytes:
         return message[2:]  # fast path for short values
     content = b""
     for field, found in fields(message):
-        if field == 1:
+        if field == VALUE_CONTENT:
             content = found
     return content
 
 
 def read_number(message: bytes) -> int:
-    """Returns the integer in field 1 of a message, or 0 if the field is absent."""
+    """Returns the number in an acknowledgement, or 0 if the field is absent."""
     if len(message) == 2 and message[0] == _FIRST_NUMBER and message[1] < 128:
         return message[1]  # fast path for small numbers
-    found: int = dict(fields(message)).get(1, 0)
+    found: int = dict(fields(message)).get(ACK_COMPLETION_ID, 0)
     return found
 
 
 def read_failure(message: bytes) -> Failure:
     code, description, metadata = 500, "", dict[str, str]()
     for field, found in fields(message):
-        if field == 1:
+        if field == FAILURE_CODE:
             code = found
-        elif field == 2:
+        elif field == FAILURE_MESSAGE:
             description = found.decode()
-        elif field == 3:
+        elif field == FAILURE_METADATA:
             pair = dict(fields(found))
-            metadata[pair.get(1, b"").decode()] = pair.get(2, b"").decode()
+            metadata[pair.get(PAIR_KEY, b"").decode()] = pair.get(PAIR_VALUE, b"").decode()
     return Failure(code, description, metadata)

@@ -16,6 +16,16 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import (
+    ERROR_BEHAVIOR,
+    ERROR_CODE,
+    ERROR_MESSAGE,
+    ERROR_NEXT_RETRY_DELAY,
+    ERROR_RELATED_COMMAND_INDEX,
+    ERROR_RELATED_COMMAND_NAME,
+    ERROR_RELATED_COMMAND_TYPE,
+    ERROR_STACKTRACE,
+)
 from perdure.sdk.runtime.causes import find_fault, find_root, name_error
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.source_location import find_last_line, find_raising_line, skip_to_users
@@ -61,8 +71,8 @@ def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
     The server retries after ``delay_ms``. If no delay is given, the server's retry policy applies.
     For an exception in user code, use ``encode_error``.
     """
-    delay = b"" if delay_ms is None else wire.number(8, delay_ms)
-    return wire.number(1, code) + wire.error_text(2, message) + delay
+    delay = b"" if delay_ms is None else wire.number(ERROR_NEXT_RETRY_DELAY, delay_ms)
+    return wire.number(ERROR_CODE, code) + wire.error_text(ERROR_MESSAGE, message) + delay
 
 
 def encode_error(
@@ -86,12 +96,13 @@ def encode_error(
     code = NEEDS_CORRECTION if isinstance(primary, NeedsCorrection) else FAILED
     if isinstance(primary, RetryLater):
         code = primary._code
-    payload = encode_fault(code, message, delay_ms) + wire.error_text(3, stack)
+    payload = encode_fault(code, message, delay_ms) + wire.error_text(ERROR_STACKTRACE, stack)
     if command is not None:
-        payload += wire.number(4, command.number) + wire.data(5, command.name.encode())
-        payload += wire.number(6, command.kind)
+        payload += wire.number(ERROR_RELATED_COMMAND_INDEX, command.number)
+        payload += wire.data(ERROR_RELATED_COMMAND_NAME, command.name.encode())
+        payload += wire.number(ERROR_RELATED_COMMAND_TYPE, command.kind)
     if isinstance(primary, PauseForPeople):
-        payload += wire.number(9, _PAUSE)
+        payload += wire.number(ERROR_BEHAVIOR, _PAUSE)
     return payload
 
 

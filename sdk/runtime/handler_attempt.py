@@ -32,9 +32,11 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
-from perdure.sdk.protocol.journal import Journal, Start
+from perdure.sdk.protocol.field_numbers import AWAITING_AWAITING_ON, AWAITING_EXECUTING_SIDE_EFFECTS
+from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.protocol.output import ClosedOutput, Output
+from perdure.sdk.protocol.start_message import Start
 from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.cancellation import Cancellation
@@ -392,10 +394,12 @@ class HandlerAttempt:
             self._reporter.update()
         if not self._has_reported_wait and self.journal.version >= 7:
             self._has_reported_wait = True
-            awaited = wire.data(1, self.find_condition().encode())
+            awaited = wire.data(AWAITING_AWAITING_ON, self.find_condition().encode())
             if self.signals.awaited and not self.journal.is_before_wake_up:
                 awaited += encode_seen_notifications(self)  # so that the server can record it
-            has_steps = wire.number(2, 1) if self.steps.are_running else b""
+            has_steps = (
+                wire.number(AWAITING_EXECUTING_SIDE_EFFECTS, 1) if self.steps.are_running else b""
+            )
             self.journal.send(MessageType.AWAITING_ON, awaited + has_steps)
         # A running step prevents the suspension, and its result restarts these checks.
         can_free_thread = self.threads > 0 and not self.steps.are_running

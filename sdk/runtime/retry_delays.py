@@ -15,6 +15,7 @@ from perdure.core.limits import (
 )
 from perdure.sdk.errors import RetryLater
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import SEEN_NOTIFICATIONS
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.retry_permits import RetryPermits
 
@@ -30,7 +31,6 @@ Resuming clears it like any other retry time, and earlier releases read it as "d
 # it. A long journal extends the wait, but only so far, because the attempt may hold pool slots.
 BACKOFF_IDLE_MS = 250
 BACKOFF_IDLE_MS_MAX = 5_000
-_SEEN_NOTIFICATIONS = 1000  # a field of the Error and Suspension messages
 
 
 class NotDue(RetryLater):
@@ -307,7 +307,7 @@ def encode_seen_notifications(attempt: "HandlerAttempt") -> bytes:
     """Returns the field of an Error or Suspension message that counts processed notifications."""
     journal = attempt.journal
     seen = journal.received_notifications - len(journal.notifications)
-    return wire.number(_SEEN_NOTIFICATIONS, seen)
+    return wire.number(SEEN_NOTIFICATIONS, seen)
 
 
 def delays_of(attempt: "HandlerAttempt") -> RetryDelays:

@@ -4,9 +4,8 @@ import asyncio
 
 from perdure.proto.step_marks import MARK_BASE, MarkKind, StepMark, decode_mark, encode_mark
 from perdure.sdk.protocol import wire
-from perdure.sdk.protocol.journal import Start
-
-_COMPLETION, _VALUE = 1, 14  # the fields of a ProposeRunCompletion message
+from perdure.sdk.protocol.field_numbers import PROPOSAL_RESULT_COMPLETION_ID, PROPOSAL_VALUE
+from perdure.sdk.protocol.start_message import Start
 
 
 class StepMarks:
@@ -22,9 +21,8 @@ class StepMarks:
     def propose(self, completion: int, mark: StepMark) -> bytes:
         """Makes a mark the step's latest, and returns the message that records it."""
         self.latest[completion] = mark
-        return wire.number(_COMPLETION, MARK_BASE + completion) + wire.data(
-            _VALUE, encode_mark(mark)
-        )
+        id = wire.number(PROPOSAL_RESULT_COMPLETION_ID, MARK_BASE + completion)
+        return id + wire.data(PROPOSAL_VALUE, encode_mark(mark))
 
     def expect_start(self, completion: int) -> "asyncio.Future[bool]":
         """Returns a future for whether the server confirms the start that is about to be sent."""

@@ -10,6 +10,7 @@ from perdure.proto.step_marks import MARK_BASE
 from perdure.proto.step_reports import FailedAttempts, StepCrash, StepProgress
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import commands, wire
+from perdure.sdk.protocol.field_numbers import VALUE_CONTENT
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE, VALUE
@@ -231,7 +232,7 @@ class StepTable:
             self.progress.pop(completion, None)
         self._unrecorded[completion] = step
         if isinstance(result, bytes):
-            content = wire.data(1, result) if result else b""
+            content = wire.data(VALUE_CONTENT, result) if result else b""
             self._proposed[completion] = Notification(completion, None, VALUE, content)
         else:
             content = wire.encode_failure(result)

@@ -15,6 +15,14 @@ from typing import Any
 
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
+from perdure.sdk.protocol.field_numbers import (
+    FUTURE_COMBINATOR_TYPE,
+    FUTURE_NESTED_FUTURES,
+    FUTURE_WAITING_COMPLETIONS,
+    FUTURE_WAITING_NAMED_SIGNALS,
+    FUTURE_WAITING_SIGNALS,
+    SUSPENSION_AWAITING_ON,
+)
 from perdure.sdk.runtime.asyncio_internals import (
     callbacks_of,
     children_of,
@@ -69,8 +77,8 @@ class Condition:
 
     def encode(self) -> bytes:
         """Encodes the tree as a ``Future`` message, for protocol version 7."""
-        nested = b"".join(wire.data(4, each.encode()) for each in self.nested)
-        return self.encode_flat() + nested + wire.number(5, self.kind)
+        nested = b"".join(wire.data(FUTURE_NESTED_FUTURES, each.encode()) for each in self.nested)
+        return self.encode_flat() + nested + wire.number(FUTURE_COMBINATOR_TYPE, self.kind)
 
     def encode_flat(self) -> bytes:
         """Encodes this node's own completions and signals, without its kind or nested conditions.
@@ -80,9 +88,9 @@ class Condition:
         numbers = sorted(signal for signal in self.signals if isinstance(signal, int))
         names = sorted(signal for signal in self.signals if isinstance(signal, str))
         return (
-            wire.numbers(1, sorted(self.completions))
-            + wire.numbers(2, numbers)
-            + b"".join(wire.data(3, name.encode()) for name in names)
+            wire.numbers(FUTURE_WAITING_COMPLETIONS, sorted(self.completions))
+            + wire.numbers(FUTURE_WAITING_SIGNALS, numbers)
+            + b"".join(wire.data(FUTURE_WAITING_NAMED_SIGNALS, name.encode()) for name in names)
         )
 
 
@@ -163,7 +171,7 @@ def mark_needed(
 def encode_suspension(condition: Condition, version: int) -> bytes:
     """Encodes a suspension message. Versions before 7 only support a flat "any" condition."""
     if version >= 7:
-        return wire.data(4, condition.encode())
+        return wire.data(SUSPENSION_AWAITING_ON, condition.encode())
     flat = Condition(_ANY)
     flat.absorb(condition)
     return flat.encode_flat()

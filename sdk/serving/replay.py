@@ -17,6 +17,7 @@ from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.arguments import ArgumentDifference
 from perdure.sdk.protocol.commands import read_output_failure
+from perdure.sdk.protocol.field_numbers import ERROR_CODE, ERROR_MESSAGE
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.change_guards import GuardUse
 from perdure.sdk.runtime.failures import MISMATCH
@@ -228,8 +229,8 @@ def _find_problem(
         return None
     fields, journal = dict(wire.fields(ended.payload)), attempt.journal
     codec = attempt.payloads.codec
-    message = decode_text(fields.get(2, b"").decode(), codec)
-    if fields[1] == MISMATCH:
+    message = decode_text(fields.get(ERROR_MESSAGE, b"").decode(), codec)
+    if fields[ERROR_CODE] == MISMATCH:
         guards = tuple(each.name for each in attempt.guards.uses()) if attempt.guards else ()
         divergence = Divergence(*journal.divergence, guards) if journal.divergence else None
         return problems.explain_mismatch(handler, message, divergence, recording.frames)

@@ -28,6 +28,13 @@ from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import (
+    INPUT_HEADERS,
+    INPUT_VALUE,
+    START_DECLARED_INPUT,
+    START_KEY,
+    START_KNOWN_ENTRIES,
+)
 from perdure.sdk.serving.check import remedies, stored_state
 from perdure.sdk.serving.check.callers import compare_service
 from perdure.sdk.serving.check.error_classes import ErrorClassCheck
@@ -212,7 +219,9 @@ def _record_next_run(schedule: StoredSchedule) -> Recording:
     service, *key, handler = map(unquote, schedule.call.split("/"))
     # One known entry and the key. With an empty input declaration, a rejected input is blamed on
     # the code rather than on the caller.
-    start = wire.number(3, 1) + wire.text(6, "/".join(key)) + wire.data(1000, b"")
-    entry = wire.headers(1, {SCHEDULE_HEADER: schedule.name}) + wire.value(14, schedule.input)
+    start = wire.number(START_KNOWN_ENTRIES, 1) + wire.text(START_KEY, "/".join(key))
+    start += wire.data(START_DECLARED_INPUT, b"")
+    entry = wire.headers(INPUT_HEADERS, {SCHEDULE_HEADER: schedule.name})
+    entry += wire.value(INPUT_VALUE, schedule.input)
     frames = encode_frame(MessageType.START, start) + encode_frame(MessageType.INPUT_COMMAND, entry)
     return Recording(service, handler, PROTOCOL_MAX, frames, has_begun=False)

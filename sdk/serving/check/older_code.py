@@ -11,13 +11,10 @@ from perdure.proto.definition_stamps import STAMP_FIELD, SUPERSEDED_FIELD
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.field_numbers import START_GUARDS_AT_START, START_SUPERSEDED_AT_START
 from perdure.sdk.runtime.change_guards import GuardUse
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serving.check.remedies import quote
-
-# Fields of StartMessage.
-_SUPERSEDED_AT_START_FIELD = 1072
-_GUARDS_AT_START_FIELD = 1073
 
 
 def find_older_code(attempt: HandlerAttempt, handler: Handler[..., Any], frames: bytes) -> str:
@@ -41,7 +38,7 @@ def _find_moved_guard(attempt: HandlerAttempt, frames: bytes) -> GuardUse | None
     if not (old := [each for each in guards if each.took_old_branch]):
         return None
     start = FrameReader(FRAME_BYTES_MAX).feed(frames)[0]
-    known = dict(wire.fields(start.payload)).get(_GUARDS_AT_START_FIELD, b"").splitlines()
+    known = dict(wire.fields(start.payload)).get(START_GUARDS_AT_START, b"").splitlines()
     return next((each for each in old if each.name.encode() in known), None)
 
 
@@ -57,5 +54,5 @@ def _is_superseded(attempt: HandlerAttempt, handler: Handler[..., Any], frames: 
     elif chosen is definitions.choose_for_input(attempt):
         return False  # it may have begun there
     else:
-        superseded = dict(wire.fields(start.payload)).get(_SUPERSEDED_AT_START_FIELD, b"")
+        superseded = dict(wire.fields(start.payload)).get(START_SUPERSEDED_AT_START, b"")
     return definitions.labels[chosen].encode() in superseded.split()

@@ -12,7 +12,8 @@ from perdure.proto.frames import MessageType
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import Command, Request
-from perdure.sdk.protocol.journal import _read_notification, _read_start
+from perdure.sdk.protocol.journal import _read_notification
+from perdure.sdk.protocol.start_message import read_start
 from perdure.sdk.protocol.wire import InvalidMessage
 
 _FAILED = Failure(418, "no tea", {"left": "0"})
@@ -147,7 +148,7 @@ def test_notifications_are_read_as_the_bindings_write_them(
     )
 )
 def test_starts_are_read_as_the_bindings_write_them(start: pb.StartMessage) -> None:
-    found = _read_start(start.SerializeToString())
+    found = read_start(start.SerializeToString())
     assert (found.id, found.name, found.key) == (start.id, start.debug_id, start.key)
     assert (found.known_entries, found.seed) == (start.known_entries, start.random_seed)
     assert found.is_state_complete is not start.partial_state
