@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import HANDLER, AttemptReport, encode_report
-from perdure.sdk.runtime.failures import encode_description
-from perdure.sdk.runtime.step_errors import shorten
+from perdure.sdk.runtime.failures import encode_description, shorten
 from perdure.sdk.source_location import skip_to_users
 
 if TYPE_CHECKING:

@@ -33,6 +33,8 @@ from perdure.sdk.source_location import find_last_line, find_raising_line, skip_
 # The number of distinct failure causes that a process remembers in order to log each traceback only
 # once.
 FAULTS_NOTED_MAX = 10_000
+# A recorded message or traceback is shortened to this, so that failures stay small.
+_TEXT_CHARACTERS_MAX = 8_000
 
 
 MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
@@ -232,3 +234,11 @@ def _is_set_by_init(error: AttributeError) -> bool:
     kind: Any = type(error.obj)
     code = getattr(kind.__init__, "__code__", None)
     return hasattr(kind, "state_fields") and code is not None and error.name in code.co_names
+
+
+def shorten(text: str) -> str:
+    """Truncates long text in the middle, and escapes invalid Unicode."""
+    if len(text) > _TEXT_CHARACTERS_MAX:
+        half = _TEXT_CHARACTERS_MAX // 2
+        text = f"{text[:half]} … {text[-half:]}"
+    return text.encode(errors="backslashreplace").decode()

@@ -12,12 +12,10 @@ from perdure.sdk.errors import (
     identify_class,
     text_of,
 )
+from perdure.sdk.runtime.failures import shorten
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.rebuilt_errors import encode_state, rebuild_error
 from perdure.sdk.source_location import find_raising_line, skip_to_users
-
-# The message and the traceback are each shortened to this, so that failures stay small.
-STEP_ERROR_CHARACTERS_MAX = 8_000
 
 
 def encode_step_error(
@@ -65,11 +63,3 @@ def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalErro
     message, trace = payloads.decode_text(message), payloads.decode_text(trace)
     failed._original = OriginalError(tuple(classes.split()), message, location, trace)
     return rebuild_error(failed, payloads.decode_text(state)) if state else failed
-
-
-def shorten(text: str) -> str:
-    """Truncates long text in the middle, and escapes invalid Unicode."""
-    if len(text) > STEP_ERROR_CHARACTERS_MAX:
-        half = STEP_ERROR_CHARACTERS_MAX // 2
-        text = f"{text[:half]} … {text[-half:]}"
-    return text.encode(errors="backslashreplace").decode()
