@@ -23,7 +23,7 @@ from perdure.ai.langgraph_closures import find_captured
 from perdure.ai.refusals import causes_of, is_bad_response, is_outage, is_refused
 from perdure.ai.tool_errors import ToolPolicy
 from perdure.sdk.errors import RetryLater
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.caller_policy import CallerPolicy, caller_policy, using_policy
@@ -69,7 +69,8 @@ class FunctionPolicy(CallerPolicy, BaseCallbackHandler):
         if self._outer.takes_over(error, attempt, has_own_retry=has_own_retry):
             return True
         if self.has_response and isinstance(error, Exception):
-            _log.warning(
+            log_warning(
+                "agent-in-step",
                 "%s failed after a model had responded. %s runs as a single step, so a retry "
                 "repeats its model requests and tool calls. To record each of them, make it an "
                 "`async` function without `durable`, and await `ainvoke`",

@@ -29,7 +29,7 @@ from perdure.ai.output_defaults import check_output_type
 from perdure.ai.refusals import is_outage
 from perdure.core.clock import SystemClock
 from perdure.sdk.errors import OutsideStep
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.retries import UNTIL_IT_WORKS
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.source_location import find_user_code
@@ -108,7 +108,8 @@ class DurableModel(BaseChatModel):
         try:
             wrapped = wrap_model(original, lambda model: self.model_copy(update={"model": model}))
         except LookupError as error:
-            _log.warning(
+            log_warning(
+                "structured-output",
                 "%s requests structured output with a tool call, because the model's own chain "
                 "can't be made durable: %s. To use that chain, call the unwrapped model in a step",
                 find_user_code(),

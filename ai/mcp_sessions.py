@@ -97,9 +97,10 @@ class Session:
 
 def warn_of_lost_session(server: str) -> None:
     warn_of_mistake(
+        "mcp-reconnected",
         f"the MCP server {server} was reconnected between two tool calls, as happens after "
         "a suspension or a failure, and has lost any state of the earlier session. If its tools "
-        "depend on such state, store it outside the session and pass its ID as an argument"
+        "depend on such state, store it outside the session and pass its ID as an argument",
     )
 
 

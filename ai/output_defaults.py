@@ -16,9 +16,10 @@ def check_output_type(hint: Any, location: str) -> None:
     with isolating_check():
         if is_in_handler() and (names := _find_unstable_fields(hint)):
             warn_of_mistake(
+                "unstable-default",
                 f"the structured output at {location} differs in each replay if the model omits "
                 f"{' or '.join(names)}. Use `perdure.uuid4` or `perdure.now` as the default "
-                "factory, or assign the value in your handler"
+                "factory, or assign the value in your handler",
             )
 
 

@@ -16,6 +16,7 @@ from perdure.cli.options import client_options, identifier, open_client_of
 from perdure.cli.output import emit_json, plain, print_error, print_message, print_warning
 from perdure.core import hash_seed
 from perdure.core.import_path import python_path
+from perdure.core.warning_options import ignored_warnings
 
 if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.debugging.account import Account
@@ -188,7 +189,8 @@ def _adopt_hash_seed(admin: "JournalClient") -> str:
 def _restart(seed: hash_seed.HashSeed) -> NoReturn:
     arguments = click.get_current_context().meta[_ARGUMENTS]
     command = [sys.executable, "-P", "-m", "perdure", "debug", *arguments]
-    os.execve(sys.executable, command, os.environ | python_path() | hash_seed.to_environment(seed))
+    environment = os.environ | python_path() | ignored_warnings() | hash_seed.to_environment(seed)
+    os.execve(sys.executable, command, environment)
 
 
 def _report(

@@ -24,6 +24,7 @@ from contextlib import suppress
 from perdure.core import hash_seed
 from perdure.core.executor import start_thread
 from perdure.core.import_path import python_path
+from perdure.core.warning_options import ignored_warnings
 
 _VARIABLE = "_PERDURE_LIFELINE"
 _F_SETSIG: int | None = getattr(fcntl, "F_SETSIG", None)  # only Linux has it
@@ -159,7 +160,7 @@ def start_child(
     lifeline = Lifeline()
     theirs = lifeline.theirs
     seed = hash_seed.to_environment(hash_seed.supplied())
-    inherited = dict(os.environ) if inherits_env else {}
+    inherited = os.environ | ignored_warnings() if inherits_env else {}
     try:
         identity = f"{theirs}:{os.fstat(theirs).st_ino}"
         popen = subprocess.Popen(

@@ -267,12 +267,15 @@ async def _serve(
 
 
 def _warn_of_unserved(app: "App") -> None:
+    from perdure.sdk.mistakes import add_filter_hint, is_ignored
     from perdure.sdk.serving.unserved import describe_empty_services, describe_unserved_classes
 
     problems = describe_empty_services(app)
     if module := sys.modules.get(app._origin.module):
         problems += describe_unserved_classes(module)
-    sys.stderr.writelines(f"Warning: {problem}.\n" for problem in problems)
+    for problem in problems:
+        if not is_ignored("unserved-code", problem):
+            sys.stderr.write(f"Warning: {add_filter_hint('unserved-code', problem)}.\n")
 
 
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:

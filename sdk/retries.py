@@ -1,11 +1,11 @@
 """Retry policies for steps and handlers."""
 
-import warnings
 from typing import ClassVar
 
 import msgspec
 
 from perdure.sdk.errors import PauseForPeople, RetryLater
+from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
 
 TRIES_OF_MISTAKES = 3
@@ -67,10 +67,10 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
             if longest == _LONGEST_S_DEFAULT:
                 msgspec.structs.force_setattr(self, "longest", first)
             if first != Retry().first and longest is not _LONGEST_S_DEFAULT:
-                warnings.warn(
+                issue_warning(
+                    "retry-delays",
                     f"Retry has first={first}, which exceeds longest={longest}, so retries wait "
                     f"{self.delay(1):g} seconds. Raise longest, or lower first",
-                    RuntimeWarning,
                     stacklevel=2,
                 )
         if self.total is not None and to_seconds("total", self.total) <= 0:

@@ -32,7 +32,7 @@ from perdure.proto.check import Finding, describe
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.detectors import guard
 from perdure.sdk.errors import Failure, TerminalError, Unreachable
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.field_numbers import (
     COMMAND_NAME,
@@ -47,6 +47,7 @@ from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.steps.current_step import running_step
 from perdure.sdk.steps.runners import run_async
+from perdure.sdk.warning_names import WarningName
 
 T = TypeVar("T")
 RunT = TypeVar("RunT", bound=RunState[Any])
@@ -58,7 +59,12 @@ _NOTIFICATION_FIELDS = (
     NOTIFICATION_SIGNAL_NAME,
 )
 _JSON = {"content-type": "application/json"}
-_LOGGED_FINDINGS = ("arguments", "error class", "signal")  # these don't fail a test
+# These findings don't fail a test.
+_LOGGED_FINDINGS: dict[str, WarningName] = {
+    "arguments": "changed-arguments",
+    "error class": "renamed-error",
+    "signal": "changed-signal",
+}
 
 
 class EngineDriver:
@@ -392,7 +398,7 @@ class EngineDriver:
 def raise_differences(findings: list[Finding]) -> None:
     for finding in findings:
         if finding.kind in _LOGGED_FINDINGS:
-            _log.warning("%s", describe(finding))
+            log_warning(_LOGGED_FINDINGS[finding.kind], "%s", describe(finding))
     if failures := [each for each in findings if each.kind not in _LOGGED_FINDINGS]:
         raise ReplayDiffers("\n\n".join(map(describe, failures)))
 

@@ -107,7 +107,7 @@ def _summarizing_warnings(item: pytest.Item) -> Iterator[None]:
 
     This bypasses ``warnings.warn``, which would fail the test if warnings are treated as errors.
     """
-    from perdure.sdk.mistakes import MISTAKE_FORMAT
+    from perdure.sdk.mistakes import MISTAKE_FORMAT, add_filter_hint, is_ignored
     from perdure.sdk.own_log import log
     from perdure.sdk.runtime.sagas.saga_reports import LOG_FORMAT
 
@@ -115,7 +115,11 @@ def _summarizing_warnings(item: pytest.Item) -> Iterator[None]:
 
     def collect(record: logging.LogRecord) -> bool:
         if record.msg in (LOG_FORMAT, MISTAKE_FORMAT) and isinstance(record.args, tuple):
-            reports.setdefault(str(record.args[-1]), record.getMessage())
+            key, text = str(record.args[-1]), record.getMessage()
+            if record.msg == MISTAKE_FORMAT:  # an ignored mistake isn't logged at all
+                reports.setdefault(key, text)
+            elif not is_ignored("incomplete-saga", text):
+                reports.setdefault(key, add_filter_hint("incomplete-saga", text))
         return True
 
     log.addFilter(collect)

@@ -2,7 +2,6 @@
 
 import inspect
 import sys
-import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from functools import partial, update_wrapper
@@ -38,7 +37,7 @@ from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.detectors.awaited import check_unawaited
 from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import issue_warning, warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
@@ -429,7 +428,7 @@ class Service:
                     f"two handlers of {self.service_name} are named {handler.name}, at {places[0]} "
                     f"and {places[1]}, so the second replaces the first. Rename one of them"
                 )
-                warnings.warn(text, RuntimeWarning, stacklevel=3)
+                issue_warning("duplicate-handler", text, stacklevel=3)
         self.handlers[handler.name] = handler
 
     async def instance_for(
@@ -497,9 +496,10 @@ class BoundHandler(Generic[P, R]):
         """Returns the handler with options applied. See ``Handler.using``."""
         if self._overridden is not None:
             warn_of_mistake(
+                "super-call",
                 f"{find_user_code()} starts an invocation through super(), but a new invocation "
                 f"always runs the override, {self._handler}. Call the base class's handler "
-                "directly, or give the two handlers different names"
+                "directly, or give the two handlers different names",
             )
         return CallOptions(self._handler, self._instance.key, **options)
 

@@ -1,6 +1,5 @@
 """Mappings: state whose entries are stored and loaded individually."""
 
-import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from zlib import crc32
@@ -15,6 +14,7 @@ from perdure.sdk.api.states import (
     read_state,
     states_of,
 )
+from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.field_numbers import STATE_KEYS_KEYS
 from perdure.sdk.protocol.notifications import Notification
@@ -139,7 +139,8 @@ class Entries(Generic[T]):
         self._before_write(None)
         others = _fields_outside(self._owner, self._prefix)
         including = f", including {', '.join(others)}" if others else ""
-        warnings.warn(
+        issue_warning(
+            "mapping-clear",
             f"clear() is deprecated, because it deletes all state of {self._owner.__name__}"
             f"{including}. Use delete_entries() to empty only the mapping, or "
             "delete_object_state() to delete everything",

@@ -3,7 +3,6 @@
 Examples are assigning to an attribute that isn't a state field, and giving two fields one name.
 """
 
-import warnings
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from inspect import getattr_static, unwrap
@@ -13,7 +12,7 @@ from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.promises import PromiseField
 from perdure.sdk.api.states import StateField
 from perdure.sdk.api.steps import Step
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import issue_warning, log_warning
 from perdure.sdk.source_location import describe_function, find_user_code
 
 if TYPE_CHECKING:
@@ -44,7 +43,7 @@ def check_settable(instance: "Object", name: str) -> None:
     else:
         if not hasattr(type(member), "__set__"):  # properties define __set__
             text = _describe(kind, name, _find_cure(kind, name))
-            warnings.warn(text, RuntimeWarning, stacklevel=3)
+            issue_warning("lost-attribute", text, stacklevel=3)
         return
     raise AttributeError(_describe(kind, name, cure))
 
@@ -85,7 +84,7 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
                 f"{owner}.{name} is a single {what} that all objects share, and its contents are "
                 f"lost when the process exits. Use `{name} = state(factory={what})`"
             )
-            warnings.warn(text, RuntimeWarning, stacklevel=3)
+            issue_warning("shared-attribute", text, stacklevel=3)
     for name, member in members.items():
         if isinstance(member, Step) and member.options.process:
             raise TypeError(
@@ -109,7 +108,8 @@ def _check_init(kind: type[Any]) -> None:
     """
     code = getattr(unwrap(kind.__init__), "__code__", None)
     if "__init__" in vars(kind) and code is not None and "__init__" not in code.co_names:
-        _log.warning(
+        log_warning(
+            "ignored-init",
             "%s defines __init__ (%s), but handlers run without calling it. Remove it, declare "
             "state in the class, as in `items = state(factory=list)`, and read the key from "
             "`self.key`",
@@ -123,5 +123,5 @@ def _warn_of_twins(what: str, names: Iterable[str]) -> None:
     for name in names:
         if name in known:
             text = f"{what} {name}, so one overwrites the other. Rename one of them"
-            warnings.warn(text, RuntimeWarning, stacklevel=4)
+            issue_warning("duplicate-member", text, stacklevel=4)
         known.add(name)

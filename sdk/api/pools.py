@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 
 MEMBERSHIPS = "perdure.pool"
 LIMITS = "perdure.limits"
@@ -107,7 +107,8 @@ def warn_of_unused(options: Iterable[str | Pool | Sequence[str | Pool]]) -> None
     for pattern in sorted(_unused):
         if pattern.partition("/")[0] in roots:
             _unused.discard(pattern)
-            _log.warning(
+            log_warning(
+                "unused-pool",
                 "the limits of the Pool %s have no effect, because no handler lists it in pools=. "
                 "To set a limit for one value of a templated pool, use `perdure limits set`",
                 pattern,

@@ -1,13 +1,13 @@
 """Workflow promises: values that one handler sets and other handlers wait for."""
 
 import asyncio
-import warnings
 from collections.abc import Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from perdure.sdk.detectors.awaited import guard_future, watch_value
 from perdure.sdk.errors import OutsideHandler, TerminalError
+from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.runtime.asyncio_internals import has_unseen_error
@@ -56,10 +56,10 @@ class Promise(PendingResult, Generic[T]):
         In a synchronous handler, this raises ``TypeError`` instead, except during a replay.
         """
         self._refuse()
-        warnings.warn(
+        issue_warning(
+            "missing-await",
             f"{find_user_code()} tests promise {self._name} without `await`, so the condition is "
             f"always true. Use `await self.{self._name}` or `await self.{self._name}.peek()`",
-            RuntimeWarning,
             stacklevel=2,
         )
         return True

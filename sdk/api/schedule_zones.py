@@ -30,13 +30,15 @@ def warn_of_missing_zone(schedule: Schedule | Duration | str, target: str) -> No
     zone, is_naive = _find_django_zone(), has_naive_time(fields)
     if zone and (is_naive or _depends_on_zone(fields)):
         warn_of_mistake(
+            "schedule-zone",
             f"a schedule for {target} has no time zone, so it uses UTC instead of Django's "
-            f'TIME_ZONE. Pass Schedule(..., zone="{zone}"), or zone="UTC" to keep its times'
+            f'TIME_ZONE. Pass Schedule(..., zone="{zone}"), or zone="UTC" to keep its times',
         )
     elif is_naive:
         warn_of_mistake(
+            "schedule-zone",
             f"a schedule for {target} has a naive time and no time zone, so the time is read as "
-            "UTC. Use an aware datetime, or pass Schedule(..., zone=...)"
+            "UTC. Use an aware datetime, or pass Schedule(..., zone=...)",
         )
 
 

@@ -19,8 +19,7 @@ from typing import (
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideHandler
-from perdure.sdk.mistakes import warn_of_mistake
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning, warn_of_mistake
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import VALUE, read_value
@@ -279,7 +278,8 @@ class States:
         is_new = attempt.runs_steps and not attempt.journal.is_replaying
         if is_new and now - field.warned_at >= STATE_WARNING_INTERVAL_MS / 1000:
             field.warned_at = now
-            _log.warning(
+            log_warning(
+                "large-state",
                 "the state field %s.%s holds %d kB. The whole value is sent with every call and "
                 "stored again with every change. Use `mapping` to store its items separately",
                 *(field.owner, field.name, size // 1000),
@@ -316,7 +316,8 @@ class States:
             if self.is_writable:
                 self._send(field, content)
             elif not self.attempt.journal.is_replaying:
-                _log.warning(
+                log_warning(
+                    "read-only-state",
                     "the shared handler %s modified %s.%s, but the change won't be stored: %s, "
                     "or modify a copy",
                     *(self.attempt.handler.name, field.owner, field.name),
@@ -379,9 +380,10 @@ class StatesOfStep:
 def _make_unstable_default(factory: Callable[[], T], location: str) -> T:
     # Recording the value wouldn't be enough, because the next invocation would get another one.
     warn_of_mistake(
+        "unstable-default",
         f"{location} declares state whose default differs in each replay and each invocation, "
         "because defaults aren't stored. Use a default of None, and assign `perdure.uuid4()`, "
-        "`perdure.now()` or a value from `perdure.rng()` in a handler"
+        "`perdure.now()` or a value from `perdure.rng()` in a handler",
     )
     return factory()
 

@@ -1,7 +1,6 @@
 """Declares steps: functions with side effects, whose results are recorded in the journal."""
 
 import inspect
-import warnings
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial, update_wrapper
@@ -30,7 +29,7 @@ from perdure.sdk.detectors.except_clauses import find_callers
 from perdure.sdk.errors import (
     TerminalError,
 )
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import issue_warning, warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
@@ -364,8 +363,9 @@ def _warn_of_generator(function: Callable[..., Any]) -> None:
     flags = getattr(getattr(function, "__code__", None), "co_flags", None)
     if isinstance(flags, int) and flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
         warn_of_mistake(
+            "generator-step",
             f"step {function.__name__} ({describe_function(function)}) is a generator, but a step "
-            "records a single result. Return a list, or remove @step and call a step for each item"
+            "records a single result. Return a list, or remove @step and call a step for each item",
         )
 
 
@@ -380,11 +380,11 @@ def _report_ignored_options(step: Step[Any, Any], given: StepOptions) -> None:
     if "at_most_once" in ignored:
         raise TypeError(f"{step.name} is already a step. Set at_most_once where it is declared")
     if ignored:
-        warnings.warn(
+        issue_warning(
+            "ignored-step-options",
             f"{find_user_code()} passes {', '.join(ignored)} to step(), but {step.name} is already "
             f"a step and keeps its own options. Call {step.name}.using(retry=..., timeout=...), or "
             "set the options where the step is declared",
-            RuntimeWarning,
             stacklevel=4,
         )
 

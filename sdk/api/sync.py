@@ -6,7 +6,6 @@ until the operation completes.
 
 import asyncio
 import inspect
-import warnings
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractContextManager
 from datetime import datetime
@@ -32,6 +31,7 @@ from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.detectors.awaited import watch_handle
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
@@ -564,10 +564,10 @@ class Saga(sagas.Saga):
 
     def __enter__(self) -> Self:
         if is_in_handler() and not is_in_sync_handler():
-            warnings.warn(
+            issue_warning(
+                "sync-saga",
                 f"{find_user_code()} uses `with Saga()` in an async handler, where it can't wait "
                 "for its compensations. Use `async with`",
-                RuntimeWarning,
                 stacklevel=2,
             )
         self._enter()

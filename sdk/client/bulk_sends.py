@@ -14,6 +14,7 @@ from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client.responses import RetriedResponse
 from perdure.sdk.errors import SendsRefused, TerminalError, Unreachable
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.web.buffered_response import WholeResponse
@@ -154,7 +155,8 @@ class SkippedInputs:
         """Logs the warning, unless responses are outstanding."""
         self._unfinished -= 1
         if self._count and not self._unfinished:
-            _log.warning(
+            log_warning(
+                "skipped-inputs",
                 "send_many skipped %s of the inputs to %s as already sent, judging by their "
                 "positions in the list. If the list has changed, it may have skipped the wrong "
                 "ones. Pass key= to identify each input",

@@ -105,8 +105,9 @@ def warn_if_joined_sender(response: WholeResponse) -> None:
 
 def warn_of_own_key(sender: str) -> None:
     warn_of_mistake(
+        "own-key",
         f"{sender} sent a call with its own invocation's key, so no new invocation was started. "
-        "To run the handler again, send the call from the handler itself"
+        "To run the handler again, send the call from the handler itself",
     )
 
 

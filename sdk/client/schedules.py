@@ -15,8 +15,8 @@ from perdure.sdk.api.schedule_shorthands import to_schedule
 from perdure.sdk.api.schedule_zones import warn_of_missing_zone
 from perdure.sdk.api.schedules import Schedule, schedule_text
 from perdure.sdk.errors import Unreachable
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.options import Duration
-from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.runtime.propagation import add_context
 from perdure.sdk.serialization.codec_interface import BINARY, JSON
@@ -138,7 +138,11 @@ class Schedules:
         content = await self._client._admin().request("PUT", path, body, {"content-type": JSON})
         outcome = msgspec.json.decode(content)
         if outcome["change"] != "unchanged" and not outcome["next"]:
-            _log.warning("schedule %s won't run, because none of its times is in the future", name)
+            log_warning(
+                "expired-schedule",
+                "schedule %s won't run, because none of its times is in the future",
+                name,
+            )
 
     def _encode(
         self, timing: object, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -7,13 +7,12 @@ here affects delivery.
 
 import asyncio
 import sys
-import warnings
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from perdure.proto.frames import MessageType
 from perdure.sdk.detectors.awaited import note_waiting
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import issue_warning, log_warning
 from perdure.sdk.runtime.asyncio_internals import add_mixin
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.waiting import find_unattended, has_lost_race
@@ -68,10 +67,10 @@ def find_idle_wait(future: DurableFuture[Any]) -> IdleWait | None:
 
 def warn_of_abandoned(abandoned: IdleWait, later: DurableFuture[Any]) -> None:
     """Issues a ``RuntimeWarning`` for a wait that has begun behind an abandoned one."""
-    warnings.warn(
+    issue_warning(
+        "abandoned-wait",
         f"{later.place} waits for signal {later.signal!r}, but the next one will go to an earlier "
         f"wait ({abandoned.location}) that lost a race and is no longer awaited. {_ADVICE}",
-        RuntimeWarning,
         stacklevel=2,
     )
 
@@ -82,7 +81,7 @@ def report_unread(attempt: "HandlerAttempt", taker: IdleWait, later: DurableFutu
         f"{later.place} waits for signal {later.signal!r}, but one has already gone to an earlier "
         f"wait ({taker.location}) and hasn't been read. {_ADVICE}"
     )
-    _log.warning("%s: %s", attempt.description, text)
+    log_warning("abandoned-wait", "%s: %s", attempt.description, text)
     if attempt.start.capabilities.stores_unread_signals:
         attempt.journal.send(MessageType.UNREAD_SIGNAL, text.encode(errors="backslashreplace"))
 

@@ -7,20 +7,19 @@ synchronous handler discards the result of a failing step or call, the handler a
 
 import asyncio
 import sys
-import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
-from perdure.sdk.mistakes import warn_of_mistake
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import issue_warning, log_warning, warn_of_mistake
 from perdure.sdk.runtime.asyncio_internals import add_mixin, has_unseen_error
 from perdure.sdk.runtime.discards import is_discarded
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
 from perdure.sdk.runtime.pending import PENDING_CLASS_NAME, PendingFuture
 from perdure.sdk.source_location import find_user_code, is_users
+from perdure.sdk.warning_names import WarningName
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -70,9 +69,10 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
         loop = self.durable_loop
         if self.waits_at_call not in (None, loop.waits) and hash(self) in loop.unawaited:
             warn_of_mistake(
+                "late-await",
                 f"{self.place} calls a step and awaits it later. Unlike a coroutine, the step "
                 "starts in the meantime, regardless of any semaphore or earlier `await`. Call it "
-                "where you await it, or use `asyncio.create_task` to run it concurrently"
+                "where you await it, or use `asyncio.create_task` to run it concurrently",
             )
         return super().__await__()
 
@@ -245,7 +245,7 @@ def log_unawaited(loop: DurableLoop) -> None:
         and not (future.has_handle and future.done())  # it finished, so no error was lost
     ]
     for text in dict.fromkeys(texts):
-        _log.warning("%s", text)
+        log_warning("missing-await", "%s", text)
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:
@@ -279,4 +279,5 @@ def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
             continue  # see ``log_unawaited``
         if result.cancelled() or has_unseen_error(result):  # the loop logs its failure
             continue
-        warnings.warn(text, RuntimeWarning, stacklevel=2)
+        name: WarningName = "dropped-task" if isinstance(result, WatchedTask) else "missing-await"
+        issue_warning(name, text, stacklevel=2)

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 
 if TYPE_CHECKING:
     from perdure.sdk.protocol.arguments import ArgumentComparison
@@ -23,7 +23,8 @@ def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison")
             continue
         if len(_reported_locations) < _LOCATIONS_MAX:
             _reported_locations.add(difference.location)
-            _log.warning(
+            log_warning(
+                "changed-arguments",
                 "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
                 "applies. Unless a deploy changed the arguments, the handler isn't deterministic, "
                 "for example because it iterates over a set, or passes on a duration from "

@@ -34,8 +34,9 @@ def warn_of_dropped_tasks(loop: DurableLoop, main: "asyncio.Task[Any]") -> None:
         if task.cancelling():
             advice = "Await the task after cancelling it, so that it can clean up"
         warn_of_mistake(
+            "dropped-task",
             f"the task at {location} is still running when the handler ends, so it will never "
-            f"finish. {advice}"
+            f"finish. {advice}",
         )
 
 

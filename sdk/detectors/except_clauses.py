@@ -42,9 +42,10 @@ def warn_of_except_clauses(step: str, error: BaseException, callers: tuple[Line,
     for file, line in callers:
         for name in sorted(names & _find_caught_names(file, line)):
             warn_of_mistake(
+                "unmatched-except",
                 f"{Path(file).name}:{line} tries to catch {name} from step {step}, but a failing "
                 f"step is retried, and then raises StepFailed. Catch {name} inside the step, or "
-                f"set `final={name}`, catch StepFailed and check `error.caused_by({name})`"
+                f"set `final={name}`, catch StepFailed and check `error.caused_by({name})`",
             )
 
 

@@ -44,9 +44,10 @@ def warn_of_repeated_updates(frame: FrameType) -> None:
             is_container and operation in _CUMULATIVE_METHODS
         ):
             warn_of_mistake(
+                "global-update",
                 f"{Path(code.co_filename).name}:{line} in {code.co_name} updates the global "
                 f"variable {name}, which a replay can repeat. Store the data in an Object's state, "
-                "or update it in a step"
+                "or update it in a step",
             )
 
 

@@ -92,8 +92,9 @@ class _Comparison:
         # The handler may import these modules locally.
         owners = (suspects[0].function, *map(type, suspects[0].values))
         modules = [sys.modules.get(getattr(each, "__module__", "")) for each in owners]
-        if text not in mistakes.reported and not is_reachable(value, [self._handler, *modules]):
-            mistakes.warn_of_mistake(text)
+        is_wanted = text not in mistakes.reported and not mistakes.is_ignored("lost-change", text)
+        if is_wanted and not is_reachable(value, [self._handler, *modules]):
+            mistakes.warn_of_mistake("lost-change", text)
 
 
 def _find_captured(function: Any, handler: Any) -> list[Any]:

@@ -19,8 +19,11 @@ from perdure.sdk.serialization.copies import Items
 from perdure.sdk.serialization.round_trip import pair_parts
 from perdure.sdk.serialization.signature import result_type
 from perdure.sdk.source_location import describe_function, is_users
+from perdure.sdk.warning_names import WarningName
 
 _PARTS_MAX = 1_000  # of a result; later rows of a large result resemble the first ones
+
+_Loss = tuple[WarningName, str]
 
 
 @isolating_check()
@@ -36,25 +39,29 @@ def warn_of_lost_details(
     function = unwrap(getattr(given.func, "__func__", given.func))
     if not isinstance(function, FunctionType) or not is_users(function.__code__.co_filename):
         return
-    for loss in (
+    for kind, loss in (
         *_check_result(function, result, decoded),
         *(() if called is None else _check_iterators(given, called)),
         *_check_context(function),
     ):
-        warn_of_mistake(f"step {name} ({describe_function(function)}) {loss}")
+        warn_of_mistake(kind, f"step {name} ({describe_function(function)}) {loss}")
 
 
-def _check_result(function: FunctionType, result: Any, decoded: Any) -> Iterator[str]:
+def _check_result(function: FunctionType, result: Any, decoded: Any) -> Iterator[_Loss]:
     pairs = [(result, decoded, "")]
     for was, now, _ in pairs:
         if _has_zone(was) and isinstance(now, datetime) and not _has_zone(now):
             yield (
+                "lost-time-zone",
                 "returns a datetime with a time zone, but the handler receives only its UTC "
                 "offset, so arithmetic ignores daylight saving time. Return it in UTC, and call "
-                "`astimezone(zone)` in the handler"
+                "`astimezone(zone)` in the handler",
             )
         elif isinstance(was, tuple) and type(now) is list and not _is_annotated(function):
-            yield "returns a tuple, which the handler receives as a list. Add a return annotation"
+            yield (
+                "lost-tuple",
+                "returns a tuple, which the handler receives as a list. Add a return annotation",
+            )
         if len(pairs) < _PARTS_MAX:
             try:
                 pairs += islice(pair_parts(was, now) or (), _PARTS_MAX)
@@ -77,23 +84,25 @@ def _is_annotated(function: FunctionType) -> bool:
         return True
 
 
-def _check_iterators(given: partial[Any], called: partial[Any]) -> Iterator[str]:
+def _check_iterators(given: partial[Any], called: partial[Any]) -> Iterator[_Loss]:
     arguments = ((*call.args, *call.keywords.values()) for call in (given, called))
     for argument, copy in zip(*arguments, strict=False):
         if isinstance(argument, Items) and length_hint(copy):
             yield (
+                "partial-iterator",
                 "reads only part of an iterator, but passing an iterator to a step exhausts it. "
-                "Pass a list of the items that the step needs"
+                "Pass a list of the items that the step needs",
             )
 
 
-def _check_context(function: FunctionType) -> Iterator[str]:
+def _check_context(function: FunctionType) -> Iterator[_Loss]:
     updates = find_updates(function.__code__)
     restored = {update.name for update in updates if update.operation == "reset"}
     for name, operation, _ in updates:
         is_variable = type(function.__globals__.get(name)) is ContextVar
         if is_variable and operation == "set" and name not in restored:
             yield (
+                "lost-context-variable",
                 f"sets the context variable {name}, which the handler won't see. Return the new "
-                "value instead. If only the step needs it, call `reset` before returning"
+                "value instead. If only the step needs it, call `reset` before returning",
             )

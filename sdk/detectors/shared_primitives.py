@@ -36,8 +36,9 @@ def check_wait(primitive: object, frame: FrameType) -> None:
             caller = caller.f_back
     if caller is None or is_users(caller.f_code.co_filename):
         warn_of_mistake(
+            "shared-primitive",
             f"{describe_line(caller) if caller else loop.find_caller()} waits for an asyncio "
             f"{type(primitive).__name__} that this handler didn't create. It can't wake the "
             "handler, so the invocation may stall or never finish. Use a Pool to limit "
-            "concurrency, an Object for exclusive access, or a signal to wait for an event"
+            "concurrency, an Object for exclusive access, or a signal to wait for an event",
         )

@@ -33,4 +33,4 @@ def warn_of_unread_signals(attempt: "HandlerAttempt") -> None:
         )
         if known < _NAMES_PER_HANDLER_MAX and text not in mistakes.reported:
             known += 1
-            mistakes.warn_of_mistake(text, invocation=attempt.description)
+            mistakes.warn_of_mistake("unread-signal", text, invocation=attempt.description)

@@ -115,9 +115,10 @@ class DefaultValues:
         elif self._attempt.runs_steps:
             names = ", ".join(sorted({each.name for each in missing}))
             warn_of_mistake(
+                "unstable-default",
                 f"{self._attempt.handler} can't record the default of {names}, because the value "
                 "doesn't round-trip through JSON. It may differ in each replay. Remove the default "
-                "factory, and create the value in a step"
+                "factory, and create the value in a step",
             )
 
     def _can_record(self) -> bool:

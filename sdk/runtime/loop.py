@@ -720,8 +720,9 @@ def _check_cleanup(error: BaseException | None) -> None:
     """Warns if the end of the handler has interrupted the cleanup of an async generator."""
     if isinstance(error, AttemptOver) and (location := find_raising_line(error)):
         warn_of_mistake(
+            "dropped-cleanup",
             f"the generator's cleanup at {location} will never finish, because the handler has "
-            "ended. Iterate inside `async with contextlib.aclosing(...)`, which waits for it"
+            "ended. Iterate inside `async with contextlib.aclosing(...)`, which waits for it",
         )
 
 

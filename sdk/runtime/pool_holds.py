@@ -4,7 +4,7 @@ from perdure.core.limits import POOL_HOLD_MS_MAX
 from perdure.proto.frames import MessageType
 from perdure.proto.pool_holds import Hold, encode_hold
 from perdure.sdk.errors import RetryLater
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime.causes import find_fault
 
@@ -26,7 +26,8 @@ def hold_pool(journal: Journal, error: BaseException) -> bool:
             duration_ms = round(min(primary.seconds * 1000, POOL_HOLD_MS_MAX))
             journal.send(MessageType.HOLD, encode_hold(Hold("/".join(parts), duration_ms)))
             return True
-    _log.warning(
+    log_warning(
+        "unknown-hold",
         "%s can't put the pool %s on hold. Either the pool isn't in its handler's `pools`, or a "
         "server is older than perdure 0.6.0",
         start.name,

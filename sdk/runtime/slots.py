@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import count
 
 from perdure.core.limits import FREE_SLOTS_MAX, STEP_THREADS_MAX
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 
 CONCURRENCY_VARIABLE = "PERDURE_CONCURRENCY"
 MANY_STEPS = 200  # twice the connections that httpx and PostgreSQL allow by default
@@ -98,7 +98,8 @@ class Slots:
         unlimited = sum(each.running for each in self.services.values() if each.size is None)
         if self.total.size is None and unlimited - self.threads.running >= MANY_STEPS:
             self.has_warned = True
-            _log.warning(
+            log_warning(
+                "unlimited-steps",
                 "%d async steps are running with no per-worker limit, which can exhaust a "
                 "connection pool. Set --concurrency, PERDURE_CONCURRENCY or Service(concurrency=)",
                 MANY_STEPS,

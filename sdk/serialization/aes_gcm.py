@@ -10,12 +10,12 @@ many in days.
 
 import hmac
 import re
-import warnings
 from base64 import b64decode
 from collections.abc import Mapping
 
 from perdure.core.entropy import SystemEntropy
 from perdure.sdk.errors import UndecodablePayload
+from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.serialization.payloads import ENCRYPTED, PayloadCodec
 
 _KEY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
@@ -72,10 +72,10 @@ class AesGcmCodec:
         if not encrypt and not accept_plaintext and previous is None:
             raise ValueError("encrypt=False writes plaintext, which accept_plaintext=False rejects")
         if not accept_plaintext and previous is not None:
-            warnings.warn(
+            issue_warning(
+                "plaintext-accepted",
                 "accept_plaintext=False has no effect, because the previous codec decodes every "
                 "payload that AesGcmCodec didn't encrypt. Remove previous to require encryption",
-                RuntimeWarning,
                 stacklevel=2,
             )
         self._cipher, self._invalid_tag = AESGCM, InvalidTag

@@ -21,7 +21,7 @@ import msgspec
 
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import TerminalError
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.serialization.codec_interface import (
     BINARY,
     JSON,
@@ -283,7 +283,8 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
         where = f"{describe_function(function)}: {function.__name__}"
         if isinstance(error, Unreadable | Ambiguous) and not strict_mode.is_enabled:
             if isinstance(error, Ambiguous):
-                _log.warning(
+                log_warning(
+                    "ambiguous-result",
                     "%s returned a value that callers will receive as a different type: %s",
                     where,
                     error,

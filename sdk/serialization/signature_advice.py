@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from perdure.sdk.import_advice import NO_CONTEXT
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.serialization.hints import UndefinedType
 from perdure.sdk.source_location import describe_function
 
@@ -19,7 +19,8 @@ def warn_of_context(function: Callable[..., Any], parameter: inspect.Parameter) 
     This isn't an error, because callers may really send an argument with such a name.
     """
     if is_context(parameter):
-        _log.warning(
+        log_warning(
+            "context-parameter",
             "%s (%s) has a `%s` parameter, but %s. If callers do send this argument, give it a "
             "type annotation",
             *(function.__qualname__, describe_function(function), parameter.name, NO_CONTEXT),
@@ -28,7 +29,8 @@ def warn_of_context(function: Callable[..., Any], parameter: inspect.Parameter) 
 
 def warn_of_missing_self(function: Callable[..., Any], first: str) -> None:
     """Logs a warning for a method whose first parameter has an unusual name."""
-    _log.warning(
+    log_warning(
+        "missing-self",
         "%s (%s) is a method, so `%s` receives the object, not an argument. Add `self` before it",
         *(function.__qualname__, describe_function(function), first),
     )

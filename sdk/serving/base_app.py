@@ -10,7 +10,7 @@ from perdure.core.clock import Clock, SystemClock
 from perdure.sdk.api import log_capture
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
 from perdure.sdk.api.pools import warn_of_unused
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import Registry
@@ -105,7 +105,8 @@ class BaseApp:
         codec = self.payloads.codec
         if not (codec is None or hasattr(codec, "full_coverage") or self._has_warned_of_codec):
             self._has_warned_of_codec = True
-            _log.warning(
+            log_warning(
+                "partial-codec",
                 "the codec %s leaves errors and streams in plain text. Set its full_coverage "
                 "attribute to True to encode them, or to False to silence this warning",
                 type(codec).__name__,

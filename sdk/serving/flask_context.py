@@ -29,10 +29,11 @@ def watch_flask_context() -> None:
         if name in ("app", "g") and invocation_id.get():
             self.__class__ = original
             warn_of_mistake(
+                "flask-context",
                 f"{find_user_code()} uses a Flask application context that was pushed at startup. "
                 "Concurrent invocations share its `g` and its database session, so one can discard "
                 "another's writes. Remove the `push()`, and declare a @step_middleware that runs "
-                "`with app.app_context(): yield`"
+                "`with app.app_context(): yield`",
             )
         return original.__getattribute__(self, name)
 

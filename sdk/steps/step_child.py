@@ -27,6 +27,7 @@ from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
+from perdure.sdk import mistakes
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.propagation import set_variables
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
@@ -76,6 +77,8 @@ class Job(NamedTuple):
     logs: LogSettings | None = None
     step_context: StepContext | None = None
     test_settings: bytes | None = None  # a Django test's overridden settings; None outside tests
+    # The worker may have filters that the child doesn't, from pytest or from another module.
+    ignored_warnings: frozenset[str] = frozenset()
 
     @property
     def is_legacy(self) -> bool:
@@ -175,6 +178,7 @@ def run_job(connection: socket.socket, module: ModuleType | None = None) -> None
     with connection.makefile("rb") as reader:
         job: Job = pickle.loads(reader.read(*LENGTH.unpack(reader.read(LENGTH.size))))
     step = _Step(connection, job.step)
+    mistakes.ignored_by_worker = job.ignored_warnings  # a preloaded program may have another job's
     try:
         value = _call(job, step, module or load_program(job))
     except BaseException as error:  # bulkhead: the worker raises it
@@ -199,6 +203,7 @@ def load_program(job: Job) -> ModuleType:
     """Imports a job's module, using the worker's import path, arguments and Django setup."""
     sys.path[:], sys.argv[:] = job.sys_path, job.argv
     sys.meta_path[1:1] = job.finders
+    mistakes.ignored_by_worker = job.ignored_warnings
     if job.logs is not None:
         logging.disable()  # the worker has already logged whatever the imports log
     if job.test_settings is not None:

@@ -24,7 +24,7 @@ from typing import Any
 from perdure.core.child_process import Lifeline, start_child
 from perdure.core.executor import start_thread
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime import shutdown
 from perdure.sdk.steps.import_leftovers import UnsafeToFork
 from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
@@ -217,7 +217,8 @@ def _stop_preloading(program: Job, reason: UnsafeToFork) -> None:
         if program.module in _unsafe_modules:
             return
         _unsafe_modules.add(program.module)
-    _log.warning(
+    log_warning(
+        "unsafe-fork",
         'process="fork" behaves like process=True for %s and the other steps of %s: %s. For a '
         "faster start, open connections and start threads on first use",
         program.step["name"],

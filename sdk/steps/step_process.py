@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 from perdure.core.child_process import Child, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
 from perdure.sdk.errors import PauseForPeople
+from perdure.sdk.mistakes import find_ignored
 from perdure.sdk.runtime import shutdown
 from perdure.sdk.runtime.propagation import add_context
 from perdure.sdk.steps import django_tests
@@ -110,6 +111,7 @@ def _make_job(attempt: StepAttempt, function: Callable[..., Any], call: partial[
         location.index_in_module,
         read_settings(),
         read_context(),
+        ignored_warnings=find_ignored(),
     )
 
 

@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import Any
 from weakref import ref
 
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.stdlib_patches import Job, job_wrappers, thread_observers
@@ -68,6 +68,6 @@ def _run_with(values: list[Any], function: Callable[..., Any], /, *args: Any, **
         return function(*args, **kwargs)
     finally:
         if step and was_wanted and step._should_stop and step._is_over:
-            _log.warning(_OUTLIVED, step.name)
+            log_warning("outliving-thread", _OUTLIVED, step.name)
         for token in tokens:
             token.var.reset(token)

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, ref
 
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep
-from perdure.sdk.own_log import log as _log
+from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.stdlib_patches import Job
 from perdure.sdk.source_location import find_user_code
@@ -78,4 +78,4 @@ def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:
 
 @lru_cache(maxsize=_WARNINGS_MAX)
 def _warn_once(text: str) -> None:
-    _log.warning("%s", text)
+    log_warning("step-in-thread", "%s", text)

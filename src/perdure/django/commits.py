@@ -17,6 +17,7 @@ from asgiref.sync import AsyncToSync
 from django.db import connections
 
 from perdure.core.loggers import get_logger
+from perdure.sdk.mistakes import log_warning
 
 T = TypeVar("T")
 _IN_TRANSACTION, _FAILED = 2, 3  # libpq's transaction statuses
@@ -243,11 +244,13 @@ def _commit(connection: Any, commit: Callable[[], None]) -> None:
 
 def _close(connection: Any, close: Callable[[], None]) -> None:
     if unsent := _take_callbacks(connection, only_manual=True):
-        _log.warning(
+        log_warning(
+            "uncommitted-tasks",
             "%d enqueued tasks were discarded: autocommit is off, and the connection to %r was "
             "closed without a commit",
             len(unsent),
             connection.alias,
+            log=_log,
         )
     close()
 

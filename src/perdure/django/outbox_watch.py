@@ -12,7 +12,7 @@ from django.db import Error, connections
 
 from perdure.core.clock import sleep
 from perdure.django import message_outbox, outbox
-from perdure.sdk.own_log import log
+from perdure.sdk.mistakes import log_warning
 
 INTERVAL_S = 15  # the server reads a row within a second, and deletes it within another ten
 
@@ -34,7 +34,8 @@ class OutboxWatch:
                 return
             if row is not None and self._oldest.get(handler) == row != self._reported.get(handler):
                 self._reported[handler] = row
-                log.warning(
+                log_warning(
+                    "unread-outbox",
                     "nothing is reading the outbox in %s, so its calls to %s are waiting. Check "
                     "`perdure subscriptions list`. If there is no subscription for this handler, "
                     "create it as described in docs/python/django.md#transactional-outbox",

@@ -17,6 +17,7 @@ from django.db import connections
 
 from perdure.core.import_path import python_path
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX
+from perdure.core.warning_options import ignored_warnings
 from perdure.django.backend import Backend, find_outboxes
 from perdure.django.outbox import HANDLER, TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe_beside
@@ -104,9 +105,8 @@ def _default_command(options: Sequence[str]) -> str:
 def _become(arguments: list[str]) -> None:
     """Replaces this process with a ``perdure`` command, so that signals reach the command."""
     connections.close_all()
-    os.execve(
-        sys.executable, [sys.executable, "-m", "perdure", *arguments], os.environ | python_path()
-    )
+    environment = os.environ | python_path() | ignored_warnings()
+    os.execve(sys.executable, [sys.executable, "-m", "perdure", *arguments], environment)
 
 
 def _use_project_server(arguments: list[str]) -> None:
