@@ -76,7 +76,7 @@ _PAGE = 500
 _JOURNAL_LIMIT = 200
 _SCREEN_LINES = 20
 _FLAGS = {"has_incomplete_saga": "saga incomplete", "moved": "moved to new code"}
-_SAGA_FIELDS = ("has_incomplete_saga", "saga_reports")
+_PROBLEM_FIELDS = ("has_incomplete_saga", "saga_reports", "changed_arguments")
 # A failure message can be an entire HTML page, and a key can be thousands of characters long.
 _CELL_WIDTH_MAX = 120
 # Status reasons that add nothing to the status itself.
@@ -264,14 +264,15 @@ def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[D
 
 def _show(document: Document, awaited: list[Document]) -> None:
     why = cast(Document, document.get("why", {}))
-    hidden = ("journal", "events", "next_from", "reason", "why", *_SAGA_FIELDS, *ATTEMPT_FIELDS)
+    hidden = ("journal", "events", "next_from", "reason", "why", *_PROBLEM_FIELDS, *ATTEMPT_FIELDS)
     journal = rows_of(document, "journal")
     completions = name_completions(journal + awaited)
     fields = {**document, "status": status_word(document)}
     if "awaiting" in fields:
         fields["awaiting"] = awaited_text(cast(Document, fields["awaiting"]), completions)
     facts = [_fact(name, value) for name, value in fields.items() if name not in hidden]
-    emit_facts([("why", why.get("sentence")), *describe_cause(why), *_saga_facts(document), *facts])
+    problems = [*_saga_facts(document), *_argument_facts(document)]
+    emit_facts([("why", why.get("sentence")), *describe_cause(why), *problems, *facts])
     if journal:
         click.echo()
         emit_table(
@@ -301,6 +302,11 @@ def _saga_facts(document: Document) -> list[tuple[str, object]]:
         return []
     reports = document.get("saga_reports", ["a compensation failed or was skipped"])
     return [("saga incomplete", report) for report in cast(list[str], reports)]
+
+
+def _argument_facts(document: Document) -> list[tuple[str, object]]:
+    changed = cast(Document | None, document.get("changed_arguments"))
+    return [("not deterministic", changed["message"])] if changed else []
 
 
 def _event_cause(event: Document, completions: dict[int, str]) -> object:

@@ -119,7 +119,7 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Reports a step attempt that failed, or that succeeded after an earlier failure.
 
     If ``completion`` is ``HANDLER``, the report isn't about a step. It adds details to the
-    handler's own failure, which ends the invocation's attempt.
+    handler's own failure, which ends the invocation's attempt, unless ``changed_index`` is set.
     """
 
     completion: _Unsigned
@@ -138,6 +138,10 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # If true, no step attempt took place. The invocation's attempt is about to end only because the
     # step's retry isn't due yet.
     is_pending: bool = False
+    # If set, nothing has failed. The step or call at this journal index and source location was
+    # replayed with different arguments. Only sent if Start has `wants_changed_arguments`.
+    changed_index: _Unsigned = 0
+    changed_location: str = ""
 
 
 NO_STEPS = StepReport()

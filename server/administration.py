@@ -120,6 +120,7 @@ class Administration:
             coalesced_calls=node.activity.coalesced_calls,
             coalesced_runs=node.activity.coalesced_runs,
             flagged_runs=node.activity.flagged_runs,
+            changed_replays=node.activity.changed_replays,
             service_processes=self._count_processes(),
             service_waiting=self._count_waiting(),
             host_waiting={each.host: each.count for each in status.findings.handlers.missing_hosts},

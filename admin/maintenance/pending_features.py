@@ -54,6 +54,7 @@ FEATURES = {
         "protection against repeated backfills",
         "forced backfills",
         "rate limits for resumed invocations",
+        "reports of changed arguments",
     ),
 }
 """The user-facing names of the features that each apply version introduced."""

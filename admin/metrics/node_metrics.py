@@ -84,6 +84,12 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         lambda n: n.flagged_runs,
     ),
     counter(
+        "perdure_changed_arguments_total",
+        "Invocations that were replayed with different arguments, although they never moved to "
+        "another deployment.",
+        lambda n: n.changed_replays,
+    ),
+    counter(
         "restate_bifrost_replicatedloglet_read_record_total",
         "Records that partitions have read from their logs, including replay.",
         lambda n: sum(p.processor.applied_count for p in n.runtime.partitions),

@@ -51,6 +51,8 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     coalesced_runs: Mapping[str, int] = {}
     # Runs that have left a saga incomplete.
     flagged_runs: int = 0
+    # Invocations that were replayed with different arguments on the same deployment.
+    changed_replays: int = 0
     # Connected workers and the invocations waiting for them, keyed by service.
     service_processes: Mapping[str, int] = {}
     service_waiting: Mapping[str, int] = {}

@@ -116,6 +116,10 @@ class SagaFlagged(msgspec.Struct, frozen=True):
     deployment: str
 
 
+class ArgumentsChanged(msgspec.Struct, frozen=True):
+    """Tells observers that an invocation has been marked as replayed with different arguments."""
+
+
 class SetTimer(msgspec.Struct, frozen=True):
     """Tells the leader to wake up when a newly stored timer is due."""
 
@@ -256,6 +260,7 @@ Action = (
     | RunCounted
     | HookCalled
     | SagaFlagged
+    | ArgumentsChanged
     | CallsCoalesced
     | CallRejected
     | SubscriptionsChanged

@@ -203,6 +203,8 @@ BACKFILLED_RUNS = 10
 """A schedule remembers every run that a backfill has started, and repeats it only if forced."""
 ORDERED_DEBOUNCING = 10
 """A debounced run can wait for the previous run of its group."""
+CHANGED_ARGUMENTS = 10
+"""An invocation's row records that it was replayed with different arguments."""
 
 
 def version_of_release(release: str) -> int:

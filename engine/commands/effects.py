@@ -213,6 +213,13 @@ class NoteWait(msgspec.Struct, frozen=True, array_like=True, tag=24, gc=False):
     delivered: int
 
 
+class NoteChangedArguments(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=False):
+    """Reports that the step or call at journal ``index`` was replayed with different arguments."""
+
+    index: int
+    location: str
+
+
 Effect = (
     Append
     | CompleteRun
@@ -237,4 +244,5 @@ Effect = (
     | NoteSaga
     | LeavePools
     | NoteWait
+    | NoteChangedArguments
 )

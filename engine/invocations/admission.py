@@ -265,6 +265,7 @@ def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
         has_attachers=has_attachers,
         host=spec.host or prefix.host,
         saga_flag=prefix.saga_flag,
+        changed_arguments=prefix.changed_arguments,
     )
 
 

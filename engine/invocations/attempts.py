@@ -32,6 +32,7 @@ from perdure.engine.commands.effects import (
     Fail,
     HoldBack,
     LeavePools,
+    NoteChangedArguments,
     NoteSaga,
     NoteWait,
     PauseAttempt,
@@ -45,7 +46,7 @@ from perdure.engine.commands.effects import (
     Suspend,
     Yield,
 )
-from perdure.engine.invocations import incomplete_sagas, notifications
+from perdure.engine.invocations import changed_arguments, incomplete_sagas, notifications
 from perdure.engine.invocations.attempt_history import record_in_history
 from perdure.engine.invocations.await_tree import evaluate, node_count, sample
 from perdure.engine.invocations.child_workflows import identify_start
@@ -145,10 +146,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 request_hold(context, row.spec, effect)
             case RequestPermit():
                 request_permit(context, command.id, row.spec, effect.pool)
-            case NoteSaga():
-                add_saga_handler(context.store, row.spec.target.handler_name())
-            case NoteWait():
-                _note_wait(context, command.id, journal, effect)
+            case NoteSaga() | NoteWait() | NoteChangedArguments():
+                _apply_note(context, command, row.spec, journal, effect)
             case Attempted():
                 _note_attempts(context, command.id, row, effect)
             case _:
@@ -157,6 +156,22 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _apply_note(
+    context: ApplyContext,
+    command: Effects,
+    spec: Spec,
+    journal: JournalWriter,
+    effect: NoteSaga | NoteWait | NoteChangedArguments,
+) -> None:
+    match effect:
+        case NoteSaga():
+            add_saga_handler(context.store, spec.target.handler_name())
+        case NoteWait():
+            _note_wait(context, command.id, journal, effect)
+        case NoteChangedArguments():
+            changed_arguments.mark(context, journal, command.pin, effect)
 
 
 def _note_failure(journal: JournalWriter, effect: AttemptFailed | Yield | Fail) -> None:

@@ -74,6 +74,7 @@ class JournalWriter:
         "_last_accepted_command",
         "_started_at_ms",
         "cancellation",
+        "changed_arguments",
         "command_count",
         "has_attempt_history",
         "host",
@@ -103,6 +104,7 @@ class JournalWriter:
         self.has_attempt_history = progress.has_attempt_history
         self._last_accepted_command = progress.last_accepted_command
         self.saga_flag = progress.saga_flag
+        self.changed_arguments = progress.changed_arguments
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -183,6 +185,7 @@ class JournalWriter:
             self._last_accepted_command,
             self.saga_flag,
             self.last_wait,
+            self.changed_arguments,
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:

@@ -18,6 +18,7 @@ from perdure.engine.commands.actions import AbortAttempt
 from perdure.engine.invocations import (
     awakeables,
     callers,
+    changed_arguments,
     children,
     idempotent_signals,
     incomplete_sagas,
@@ -303,6 +304,13 @@ RESOURCES = (
         on_rerun=incomplete_sagas.keep_retained,
         on_end=If("progress.saga_flag", incomplete_sagas.forget_unless_retained),
         on_purge=incomplete_sagas.forget,
+    ),
+    Resource(
+        name="changed arguments",
+        on_continue=changed_arguments.carry_over,
+        on_rerun=changed_arguments.carry_over,
+        on_end="The mark stays in the record.",
+        on_purge="The mark goes with the record.",
     ),
     Resource(
         name="labels",

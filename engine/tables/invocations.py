@@ -226,6 +226,19 @@ class SagaFlag(msgspec.Struct, frozen=True, array_like=True, gc=False):
     completion_id: int | None = None
 
 
+class ChangedArguments(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Marks an invocation that was replayed with different arguments on the same deployment.
+
+    It describes the first such step or call, and contains no user data.
+    """
+
+    at_ms: int
+    # The source location, if known.
+    location: str
+    # The journal entry, or None if it belongs to an earlier run.
+    index: int | None
+
+
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Describes the journal entries that a run starts with.
 
@@ -249,6 +262,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     was_awaited: bool = False
     # The flag that this run inherits.
     saga_flag: SagaFlag | None = None
+    # The mark that this run inherits.
+    changed_arguments: ChangedArguments | None = None
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -391,6 +406,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     saga_flag: SagaFlag | None = None
     # The latest known wait, unless that is a suspension, which is stored as an event.
     last_wait: Wait | None = None
+    changed_arguments: ChangedArguments | None = None
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):

@@ -39,6 +39,7 @@ from perdure.engine.commands.effects import (
     Append,
     CompleteRun,
     Effect,
+    NoteChangedArguments,
     NoteSaga,
     NoteWait,
     ReportSteps,
@@ -89,6 +90,7 @@ _PROPOSE_RUN_COMPLETION = int(MessageType.PROPOSE_RUN_COMPLETION)
 _AWAITING_ON = int(MessageType.AWAITING_ON)
 _SHORT_BYTES = 64
 _NOTED_WAIT_BYTES_MAX = 1024  # a huge wait would otherwise be logged again after each result
+_LOCATION_CHARACTERS_MAX = 256  # it is stored in the invocation's row
 _FIRST_VERSION_WITH_FUTURES = 7
 
 # Protobuf tags of a run's result, in the service's proposal and in the journal's notification.
@@ -167,6 +169,7 @@ Event = (
     | UnreadSignal
     | NoteSaga
     | NoteWait
+    | NoteChangedArguments
 )
 
 
@@ -540,7 +543,11 @@ class Attempt:
         return None
 
     def _on_attempt_report(self, report: AttemptReport, received: Received) -> None:
-        if report.completion == HANDLER:
+        if report.changed_index:
+            if self.capabilities.changed_arguments:
+                location = report.changed_location[:_LOCATION_CHARACTERS_MAX]
+                received.events.append(NoteChangedArguments(report.changed_index, location))
+        elif report.completion == HANDLER:
             self.handler_report = report
         elif report.is_pending:
             self.pending_step = report.completion

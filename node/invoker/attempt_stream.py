@@ -41,7 +41,14 @@ from perdure.engine.commands.apply_version import (
     LABELS,
     SAGA_HANDLERS,
 )
-from perdure.engine.commands.effects import AttemptFailed, Effect, HoldBack, NoteSaga, NoteWait
+from perdure.engine.commands.effects import (
+    AttemptFailed,
+    Effect,
+    HoldBack,
+    NoteChangedArguments,
+    NoteSaga,
+    NoteWait,
+)
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import FlowControl, Invoked, Spec
 from perdure.engine.tables.keys import index_suffix
@@ -663,7 +670,7 @@ class AttemptStream:
                     # It shares the fate of the saga's first commands, and must not follow them.
                     received.effects.insert(0, event)
                     received.flags.insert(0, False)
-                case NoteWait():
+                case NoteWait() | NoteChangedArguments():
                     self.session.propose([event], lambda outcome: None)
                 case Hold():
                     self._hold_pool(event)

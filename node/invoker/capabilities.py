@@ -38,6 +38,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     retry_permits: bool = False
     # The SDK reports when the attempt opens a saga.
     sagas: bool = False
+    # The server can record that a replay had different arguments.
+    changed_arguments: bool = False
 
 
 @lru_cache
@@ -62,4 +64,5 @@ def capabilities_of(
         pool_holds=apply_version >= versions.POOL_HOLDS,
         retry_permits=version >= versions.RATE_LIMITED_RETRIES,
         sagas=is_perdure_sdk,
+        changed_arguments=version >= versions.CHANGED_ARGUMENTS,
     )

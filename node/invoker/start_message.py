@@ -7,6 +7,7 @@ front, so that the handler can read them without a round trip.
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
+from perdure.engine.invocations.changed_arguments import can_mark
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired
@@ -140,6 +141,9 @@ def _add_extensions(
             start.deadline_ms = row.spec.deadline_ms
     if (row.progress.event_count or row.progress.last_wait) and capabilities.suspensions:
         add_last_suspension(start, store, id, row.progress)
+    if row.progress.pin is not None and capabilities.changed_arguments:
+        is_same_code = route.replaced_at_ms <= row.progress.started_at_ms
+        start.wants_changed_arguments = is_same_code and can_mark(row.progress, route.deployment_id)
     if row.progress.last_accepted_command:
         start.last_accepted_command = row.progress.last_accepted_command
     if row.spec.unique:

@@ -7,6 +7,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import HISTORY_ENTRIES_MAX, KIB
 from perdure.engine.commands.actions import (
     Action,
+    ArgumentsChanged,
     CallRejected,
     CallsCoalesced,
     HookCalled,
@@ -58,6 +59,7 @@ class Activity:
         self.coalesced_runs: Counter[str] = Counter()
         self.coalesced_calls: Counter[str] = Counter()
         self.flagged_runs = 0  # runs that have left a saga incomplete
+        self.changed_replays = 0  # invocations that were replayed with different arguments
 
     def observe(
         self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
@@ -80,6 +82,8 @@ class Activity:
                     self.flagged_runs += 1
                     key = action.target.service, action.target.handler, action.deployment
                     self.history.add_flag(key, store.time_ms)
+                elif type(action) is ArgumentsChanged:
+                    self.changed_replays += 1
         if self.change_feed.is_invocation_due:
             self._publish_changes(store, command, actions)
         if type(command) is Announce:

@@ -37,6 +37,7 @@ from perdure.node.registry.versions import (
     find_successor,
     find_version,
     is_handler_missing,
+    is_program,
 )
 from perdure.web.request_stream import Origin
 
@@ -129,6 +130,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     call_options: DeclaredOptions | None = None
     # The ``ReusableKind`` of one-way calls, or 0 unless this is a reusable workflow.
     reusable_kind: int = 0
+    # When the code may last have changed under the same deployment ID. 0 for a program's version.
+    replaced_at_ms: int = 0
 
     def target(self, path: str) -> str:
         """Returns the HTTP request target for a path such as ``/invoke/Greeter/greet``.
@@ -335,6 +338,7 @@ class Catalogue:
             hides_sagas=_hides_sagas(deployment.sdk_version or ""),
             has_work_digests=_has_work_digests(deployment.sdk_version or ""),
             ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
+            replaced_at_ms=0 if is_program(deployment) else deployment.created_at_ms,
             inputs=accepted_inputs(self.registry, service_name, handler_name),
             is_sticky=origin.is_connected and STICKY in handler.metadata,
             call_options=read_declared(handler.metadata, handler.input.content_type),

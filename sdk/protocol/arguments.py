@@ -85,6 +85,7 @@ class ArgumentComparison:
         self._detectors: dict[tuple[str, object], MixUpDetector] = {}
         self._last_changes: dict[MixUpDetector, int] = {}  # ignores changes in timestamps
         self._permutation: MixUp | None = None  # a move in the first complete permutation
+        self._unexplained: dict[MixUpDetector, ArgumentDifference] = {}  # the first of each
 
     def compare(
         self, recorded: Command, now: Command, fingerprint: bytes, position: Position, index: int
@@ -115,12 +116,15 @@ class ArgumentComparison:
         detector = self._detectors[key]
         if not is_timestamp:
             self._last_changes[detector] = number
+        if before and after and not is_expected:  # a failure to decode proves nothing
+            self._unexplained.setdefault(detector, difference)
         change = Change(number, location, before, after, self._digest_result(recorded))
         mix_up = detector.add_replayed(change, self._was_unchanged(description, after))
         if detector.is_permutation:  # start afresh, because a later loop may repeat these calls
             self._permutation = self._permutation or detector.conclude()
             del self._detectors[key]
             self._last_changes.pop(detector, None)
+            self._unexplained.pop(detector, None)
         return mix_up
 
     def conclude(self) -> MixUp | None:
@@ -163,6 +167,17 @@ class ArgumentComparison:
         """Returns the differences that haven't been reported yet, and marks them as reported."""
         first, self._reported = self._reported, len(self.differences)
         return self.differences[first:]
+
+    def take_unexplained(self) -> ArgumentDifference | None:
+        """Returns the first difference that only a deploy or non-determinism can have caused.
+
+        That excludes a harmless permutation, as in a loop over a set, and differences that are
+        expected or have been accepted. Call this once the replay is complete. Later calls return
+        None.
+        """
+        first = next(iter(self._unexplained.values()), None)
+        self._unexplained.clear()
+        return first
 
     def _find_difference(
         self, recorded: Command, now: Command, fingerprint: bytes

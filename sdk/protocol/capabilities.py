@@ -17,6 +17,7 @@ from perdure.sdk.protocol.field_numbers import (
     START_SUPPORTS_HOSTS,
     START_TRACKS_SAGAS,
     START_WAKES_ON_NOTIFICATIONS,
+    START_WANTS_CHANGED_ARGUMENTS,
 )
 
 
@@ -34,6 +35,7 @@ class Capabilities(msgspec.Struct, frozen=True, gc=False):
     stores_step_marks: bool  # it supports at-most-once steps
     stores_unread_signals: bool  # it accepts an ``UNREAD_SIGNAL`` message
     tracks_sagas: bool  # it accepts a ``SAGA_OPENED`` message
+    wants_changed_arguments: bool  # it would show such a report on the invocation
 
 
 def read_capabilities(fields: Container[int]) -> Capabilities:
@@ -55,4 +57,5 @@ def read_capabilities(fields: Container[int]) -> Capabilities:
         stores_step_marks=START_MARKED_STEPS in fields,
         stores_unread_signals=START_WAKES_ON_NOTIFICATIONS in fields,
         tracks_sagas=START_TRACKS_SAGAS in fields,
+        wants_changed_arguments=START_WANTS_CHANGED_ARGUMENTS in fields,
     )

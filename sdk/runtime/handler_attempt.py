@@ -38,7 +38,7 @@ from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.protocol.start_message import Start
 from perdure.sdk.runtime.asyncio_internals import error_of
-from perdure.sdk.runtime.attempt_reports import send_handler_report
+from perdure.sdk.runtime.attempt_reports import send_argument_report, send_handler_report
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.failures import (
@@ -731,6 +731,7 @@ class HandlerAttempt:
         if self.signals.contested and self.runs_steps:
             self.signals.report_abandoned(self, self._task)
         if self.journal.arguments is not None and self.runs_steps:
+            send_argument_report(self)
             warn_of_changed_arguments(self.start.name, self.journal.arguments)
 
     def _yield_replay(self, pacing: Pacing) -> None:
@@ -818,6 +819,7 @@ class HandlerAttempt:
             if self.signals.has_received or self.journal.notifications:
                 warn_of_unread_signals(self)
             if self.journal.arguments is not None:
+                send_argument_report(self)
                 warn_of_changed_arguments(self.start.name, self.journal.arguments)
         if self.run.next_declaration is not None:
             self.steps.stop_all()  # the next run can't adopt or cancel them

@@ -46,6 +46,7 @@ _AT_LATEST_VERSION = (
 _AS_WRITTEN = (
     "test_accepted_arguments.py",
     "test_attach.py",
+    "test_changed_arguments.py",
     "test_child_blocks.py",
     "test_commands.py::test_state_keys_are_listed_by_prefix",
     "test_debounce_order.py",

@@ -8,6 +8,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.invocations.cancel_reasons import CancelReasonName, cancel_reason_of
+from perdure.admin.api.invocations.changed_arguments import ChangedArguments, changed_arguments_of
 from perdure.admin.api.invocations.code_moves import DeploymentMove, move_of
 from perdure.admin.api.invocations.running_steps import (
     ReportedProgress,
@@ -218,6 +219,7 @@ class InvocationDetail(Invocation, kw_only=True):
       last command.
     - `program_source` is the file or module to pass to `perdure debug`, if it is known.
     - `saga_reports` describes the latest incomplete sagas. It requires the `read` permission.
+    - `changed_arguments` is set if the handler has turned out not to be deterministic.
     """
 
     completion_retention_ms: Count
@@ -238,6 +240,7 @@ class InvocationDetail(Invocation, kw_only=True):
     previous_definition: Given[str] = UNSET
     program_source: Given[str] = UNSET
     saga_reports: Given[list[str]] = UNSET
+    changed_arguments: Given[ChangedArguments] = UNSET
 
 
 def summary(
@@ -311,6 +314,7 @@ def detail(
         journal_retention_ms=row.spec.journal_retention_ms,
         journal=[],
         events=[],
+        changed_arguments=changed_arguments_of(row),
     )
     if row.spec.run is not None:
         invocation.run_number = row.spec.run.number + 1

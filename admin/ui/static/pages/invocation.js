@@ -53,6 +53,7 @@ export default function Invocation({ parts }) {
         failure=${isStuck ? found.last_failure?.message : ""} />
     </header>
     <${Problems} of=${(found.saga_reports ?? []).map((/** @type {string} */ report) => ({ severity: "critical", what: "A saga is incomplete", advice: visible(report) }))} />
+    <${Problems} of=${found.changed_arguments ? [{ severity: "warning", what: "Replayed with different arguments", advice: visible(found.changed_arguments.message) }] : []} />
     <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
     <${Chain} why=${why.value} id=${id} onDone=${reload} />
     <${CurrentFailure} invocation=${found} times=${times} />
