@@ -26,8 +26,9 @@ def warn_of_changed_arguments(invocation: str, comparison: "ArgumentComparison")
             log_warning(
                 "changed-arguments",
                 "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
-                "applies. Unless a deploy changed the arguments, the handler isn't deterministic, "
-                "for example because it iterates over a set, or passes on a duration from "
-                "time.monotonic() instead of now()",
+                "applies. Unless a deploy changed the arguments, the handler isn't deterministic. "
+                "The usual cause is a random value or the current time: use perdure's uuid4(), "
+                "rng() and now() instead of uuid.uuid4(), random and datetime.now(). Other causes "
+                "are a duration from time.monotonic(), a global variable and the order of a set",
                 *(invocation, difference.description, difference.index, difference.location),
             )
