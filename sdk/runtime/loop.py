@@ -29,6 +29,7 @@ from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime import finalizers
 from perdure.sdk.runtime.asyncio_internals import (
     EXPLICIT,
     CancelOrigin,
@@ -262,6 +263,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
     has_handler_ended = False  # stays false after a suspension, and in a replay that only checks
     turn_observer: TurnObserver | None = None  # see ``lost_changes``
+    is_hidden_from_finalizers = True  # see ``finalizers``
     waits = 0  # how often all tasks have been waiting, even in a replay
     _lull: object = None  # see ``identify_lull``
     _has_explicit_cancel = False  # see ``record_explicit_cancel``
@@ -316,6 +318,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 asyncio._leave_task(outer, task)  # otherwise this loop couldn't enter its own tasks
         is_watched = self.watch is not None and sys.getprofile() is None
         self._replaced.append((outer, task, sys.get_asyncgen_hooks(), is_watched))
+        finalizers.install()
         events._set_running_loop(self)
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self.close_generator)
         if is_watched:
@@ -327,6 +330,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             set_profile(None)
         sys.set_asyncgen_hooks(*hooks)
         events._set_running_loop(outer)
+        finalizers.uninstall()
         if task is not None:
             asyncio._enter_task(outer, task)
         if self.turn_observer is not None and outer is not self and not self.is_paused:

@@ -1,18 +1,17 @@
-"""Every change that the SDK makes to the standard library.
+"""Every permanent change that the SDK makes to the standard library.
 
 Nothing is patched until a handler or step runs, so a process that only sends calls is unaffected.
 Each patch keeps the original behaviour outside handlers and steps. docs/python/execution.md lists
-them for users.
+them for users, along with the garbage collector's temporary callback (see ``finalizers``).
 """
 
 import asyncio
-import gc
 import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from functools import wraps
+from functools import cache, wraps
 from typing import Any
 
 from perdure.sdk.detectors.shared_primitives import check_wait, note_creation
@@ -34,18 +33,22 @@ _installing = threading.Lock()
 
 def install_patches() -> None:
     """Applies the patches that this process doesn't have yet. They are never removed."""
+    _install_once(logs.observer is not None)
+
+
+@cache  # every attempt calls it
+def _install_once(captures_logs: bool) -> None:
     patches = [
         _patch_as_completed,
         _patch_iscoroutine,
         _patch_primitives,
-        _patch_garbage_collector,
         _patch_thread_start,
         _patch_submit,
         _patch_logger_filter,
     ]
     if sys.version_info >= (3, 15):
         patches.append(_patch_task_group)
-    if logs.observer is not None:
+    if captures_logs:
         patches.append(_patch_log_output)
     for patch in patches:
         if patch not in _installed:
@@ -93,27 +96,6 @@ def _patch_iscoroutine() -> None:
 
 def _patch_primitives() -> None:
     observe_primitives(note_creation, check_wait)
-
-
-def _patch_garbage_collector() -> None:
-    """Hides a handler's loop from the finalizers that the garbage collector runs.
-
-    HTTP clients close themselves in a task on the running loop. That task would join an unrelated
-    invocation at an arbitrary point, even while its loop is creating or ending other tasks.
-    """
-    hidden: list[DurableLoop] = []  # at most one, because collections never overlap
-
-    def switch_loop(phase: str, _: object) -> None:
-        if phase == "start":
-            hidden.clear()  # a signal may have interrupted the previous call
-            if isinstance(loop := asyncio._get_running_loop(), DurableLoop):
-                hidden.append(loop)
-                # A synchronous handler's thread must not use the real loop.
-                asyncio._set_running_loop(None if loop.is_paused else loop.outer)
-        elif hidden:
-            asyncio._set_running_loop(hidden.pop())
-
-    gc.callbacks.append(switch_loop)
 
 
 def _patch_task_group() -> None:

@@ -9,7 +9,6 @@ import asyncio
 import os
 import sys
 import threading
-from asyncio import events
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, copy_context
@@ -21,6 +20,7 @@ from typing import Any, NamedTuple, TypeVar
 from perdure.core.limits import HANDLER_THREADS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideHandler
 from perdure.sdk.runtime.causes import find_result
+from perdure.sdk.runtime.finalizers import enter_thread, leave_thread
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, is_in_handler
 from perdure.sdk.runtime.pacing import handler_threads
 from perdure.sdk.runtime.profile_function import set_profile
@@ -119,6 +119,7 @@ class HandlerThread:
             found: T = awaitable.result()
             return found
         self.waiting_frame = sys._getframe(1)
+        leave_thread()
         try:
             self._hand_back(awaitable)
             outcome = self._take_outcome()
@@ -127,6 +128,7 @@ class HandlerThread:
                 awaitable.close()  # avoids the "never awaited" warning
             raise
         finally:
+            enter_thread(self._attempt.loop)
             self.waiting_frame = None
         if outcome.error is not None:
             raise outcome.error
@@ -142,7 +144,7 @@ class HandlerThread:
                     raise AttemptOver from None
 
     def _main(self) -> None:
-        events._set_running_loop(self._attempt.loop)
+        enter_thread(self._attempt.loop)
         _current.thread = self
         is_watched = self._attempt.loop.watch is not None and sys.getprofile() is None
         if is_watched:  # profile functions are per thread
@@ -157,7 +159,7 @@ class HandlerThread:
                 set_profile(None)
             _current.thread = None
             handler_threads.discard(self)
-            events._set_running_loop(None)
+            leave_thread()
         self._hand_back(outcome)
 
     def _hand_back(self, request: Awaitable[Any] | _Outcome) -> None:
