@@ -5,7 +5,6 @@ On a long-lived event loop they would finish in the background, but a handler's 
 """
 
 import asyncio
-import dis
 from typing import Any
 
 from perdure.sdk.mistakes import isolating_check, warn_of_mistake
@@ -13,12 +12,13 @@ from perdure.sdk.runtime.asyncio_internals import (
     callbacks_of,
     dependent_of,
     error_of,
+    listeners_of,
     outer_of,
     waiter_of,
 )
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
 from perdure.sdk.runtime.waiting import has_lost_race
-from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line, is_users
+from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line
 
 
 @isolating_check()
@@ -55,9 +55,8 @@ def _find_location(task: DurableTask[Any]) -> str | None:
 def _loses_work(task: DurableTask[Any], has_failed: bool) -> bool:
     if task.cancelling() or task.is_shielded:
         return True
-    if has_lost_race(task):  # an unneeded timer or wait for a signal is harmless
-        waiter = waiter_of(task)
-        return waiter.signal is None if isinstance(waiter, DurableFuture) else _has_more_work(task)
+    if _serves_lost_race(task):  # the handler has chosen to continue without it
+        return False
     callbacks = callbacks_of(task)
     if any(isinstance(dependent_of(each), asyncio.Task) for each in callbacks):
         return False  # the task that awaits this one is reported instead
@@ -65,12 +64,12 @@ def _loses_work(task: DurableTask[Any], has_failed: bool) -> bool:
     return not (has_failed and any(outer_of(each) is not None for each in callbacks))
 
 
-def _has_more_work(task: DurableTask[Any]) -> bool:
-    """Tells a task that sleeps between steps, as in a polling loop, from a mere timer."""
-    coroutine: Any = task.get_coro()
-    while code := getattr(coroutine, "cr_code", None):
-        awaits = (each.opname == "GET_AWAITABLE" for each in dis.get_instructions(code))
-        if is_users(code.co_filename) and sum(awaits) > 1:
+def _serves_lost_race(task: DurableTask[Any]) -> bool:
+    """Returns whether a task has lost a race, or is awaited by something that has."""
+    futures: list[asyncio.Future[Any]] = [task]
+    for future in futures:
+        if has_lost_race(future):
             return True
-        coroutine = coroutine.cr_await
+        listeners = (each for callback in callbacks_of(future) for each in listeners_of(callback))
+        futures += [each for each in listeners if each not in futures]
     return False

@@ -42,6 +42,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     has_unseen_error,
     is_group_exit,
     is_relay,
+    operands_of,
     run_handle,
     scheduled_task_of,
     shielded_by,
@@ -552,6 +553,9 @@ class DurableLoop(asyncio.AbstractEventLoop):
             future.is_for_children = True
         elif (inner := shielded_by(caller)) is not None:
             mark_shielded(inner)
+        else:  # unlike our own futures, a ``gather`` doesn't notice that it has lost a race
+            for gathering in filter(children_of, operands_of(caller)):
+                setattr(gathering, "_was_in_race", True)  # noqa: B010
         return future
 
     def create_task(  # type: ignore[override]
