@@ -68,8 +68,9 @@ def _serves_lost_race(task: DurableTask[Any]) -> bool:
     """Returns whether a task has lost a race, or is awaited by something that has."""
     futures: list[asyncio.Future[Any]] = [task]
     for future in futures:
-        if has_lost_race(future):
+        callbacks = callbacks_of(future)
+        if has_lost_race(future) or (hasattr(future, "_was_in_race") and not callbacks):
             return True
-        listeners = (each for callback in callbacks_of(future) for each in listeners_of(callback))
+        listeners = (each for callback in callbacks for each in listeners_of(callback))
         futures += [each for each in listeners if each not in futures]
     return False
