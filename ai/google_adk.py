@@ -13,7 +13,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
-try:
+from perdure.ai import requirements as _requirements
+
+with _requirements.importing(_requirements.GOOGLE_ADK):
     from google.adk.agents.invocation_context import LlmCallsLimitExceededError
     from google.adk.events import Event
     from google.adk.models import BaseLlm, LLMRegistry, LlmRequest, LlmResponse
@@ -24,16 +26,12 @@ try:
     from perdure.ai.google_providers import agent_run
     from perdure.ai.google_sessions import StateSessions
     from perdure.ai.google_tools import report_subagent, run_location
-except ImportError as failure:
-    raise ImportError(
-        "perdure.ai.google_adk needs google-adk 2.17 or newer: pip install 'perdure[google-adk]'"
-    ) from failure
 
 from perdure.ai.event_packing import pack_events, unpack_events
 from perdure.ai.model_requests import request_model
 from perdure.ai.refusals import is_final_code, is_refused
 from perdure.sdk import errors
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.source_location import find_user_code
@@ -157,6 +155,7 @@ def _is_outage(response: LlmResponse) -> bool:
     return not is_final_code(code)
 
 
+@isolating_check()
 def _check_sessions(service: object) -> None:
     if isinstance(service, InMemorySessionService):
         loop = current().loop

@@ -13,7 +13,7 @@ from google.adk.plugins import BasePlugin, PluginManager, ReflectAndRetryToolPlu
 
 from perdure.ai.subagents import warn_of_subagent
 from perdure.ai.tool_errors import ToolPolicy
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.steps.caller_policy import caller_policy
 
@@ -30,6 +30,7 @@ def report_subagent() -> None:
     warn_of_subagent(_running_tool.get(), _SUBAGENT_ADVICE)
 
 
+@isolating_check()
 def _check_toolsets(*, agent: Any, **_: Any) -> None:
     if any(map(_is_mcp_toolset, getattr(agent, "tools", ()))):
         warn_of_mistake(
@@ -75,7 +76,8 @@ def _observe(method: str, observer: Callable[..., None]) -> None:
     setattr(PluginManager, method, run)
 
 
-_observe("run_before_agent_callback", _check_toolsets)
+with isolating_check():
+    _observe("run_before_agent_callback", _check_toolsets)
 _observe("run_before_tool_callback", _enter_tool)
 _observe("run_after_tool_callback", _leave_tool)
 _observe("run_on_tool_error_callback", _leave_tool)

@@ -15,7 +15,9 @@ from functools import partial, wraps
 from inspect import getclosurevars, isawaitable, iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
-try:
+from perdure.ai import requirements as _requirements
+
+with _requirements.importing(_requirements.LANGGRAPH):
     from langchain_core.messages import AIMessage, BaseMessage
     from langchain_core.tools import StructuredTool, ToolException
     from langgraph.errors import GraphRecursionError
@@ -28,16 +30,13 @@ try:
     from perdure.ai.langgraph_events import Events, Listeners
     from perdure.ai.langgraph_interrupts import Run, run_asking
     from perdure.ai.langgraph_model import DurableModel, streaming_loops
-except ImportError as failure:
-    raise ImportError(
-        "perdure.ai.langgraph needs langgraph 1.3 or newer: pip install 'perdure[langgraph]'"
-    ) from failure
 
 from perdure.ai.mcp_labels import find_recorded_labels, watching_sessions
 from perdure.sdk import errors
 from perdure.sdk.api.steps import step
 from perdure.sdk.detectors.lost_changes import watch_changes
 from perdure.sdk.errors import StepFailed
+from perdure.sdk.mistakes import isolating_check
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.handler_attempt import is_in_handler
@@ -107,7 +106,8 @@ class _Call:
 
         work: Callable[[], Any] = wait if iscoroutinefunction(self._function) else call
         with using_policy(self._policy):
-            recorded = _watch_context(step(work, name=self._name, **options)(), self._function)
+            recorded = step(work, name=self._name, **options)()
+            _watch_context(recorded, self._function)
         return self._listeners.deliver(await recorded)
 
     @contextmanager
@@ -136,14 +136,14 @@ def _options_of(function: Any) -> dict[str, Any]:
     return getattr(getattr(tool, "func", None), _OPTIONS, {})
 
 
-def _watch_context(result: Awaitable[R], function: Any) -> Awaitable[R]:
-    """Warns if a node or tool modifies ``runtime.context``. Returns the step's ``result``."""
+@isolating_check()
+def _watch_context(result: Awaitable[Any], function: Any) -> None:
+    """Warns if a node or tool modifies ``runtime.context``."""
     runtime: object = None
     with suppress(RuntimeError, KeyError):  # no graph is running
         runtime = get_runtime()
     tool = getattr(function, "__self__", None)
     watch_changes(result, _name_of(function), getattr(tool, "func", function), [runtime])
-    return result
 
 
 def _name_of(function: Any) -> str:

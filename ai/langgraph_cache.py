@@ -3,16 +3,12 @@
 from functools import wraps
 from typing import Any
 
-from langgraph.pregel._loop import AsyncPregelLoop
-
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 
-_look_up = AsyncPregelLoop.amatch_cached_writes
 
-
-@wraps(_look_up)
-async def _warn_and_look_up(run: AsyncPregelLoop) -> Any:
+@isolating_check()
+def _check_cache(run: Any) -> None:
     if run.cache is not None and is_in_handler():
         for name in sorted({task.name for task in run.tasks.values() if task.cache_key}):
             warn_of_mistake(
@@ -20,7 +16,20 @@ async def _warn_and_look_up(run: AsyncPregelLoop) -> Any:
                 "A cache hit skips its steps, so a replay can fail with a journal mismatch. Remove "
                 "`cache_policy`, and look up cached results inside a step instead"
             )
-    return await _look_up(run)
 
 
-AsyncPregelLoop.amatch_cached_writes = _warn_and_look_up  # type: ignore[assignment,method-assign]
+@isolating_check()
+def _install() -> None:
+    from langgraph.pregel._loop import AsyncPregelLoop
+
+    look_up = AsyncPregelLoop.amatch_cached_writes
+
+    @wraps(look_up)
+    async def check_and_look_up(run: Any, *args: Any, **kwargs: Any) -> Any:
+        _check_cache(run)
+        return await look_up(run, *args, **kwargs)
+
+    AsyncPregelLoop.amatch_cached_writes = check_and_look_up  # type: ignore[assignment,method-assign]
+
+
+_install()

@@ -15,7 +15,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from perdure.core.entropy import SystemEntropy
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import current
 
 Labels = dict[str, int]
@@ -37,8 +37,9 @@ def watching_sessions(earlier: Labels, caller: str) -> Iterator[Labels]:
     """Collects the labels of a step's sessions, and warns if one differs from ``earlier``."""
     labels = Labels()
 
+    @isolating_check()
     def observe(client: Any) -> None:
-        if (label := label_session(client)) is None:
+        if not client.is_connected() or (label := label_session(client)) is None:
             return
         server = sha256(repr(client.transport).encode()).hexdigest()[:12]
         labels[server] = label
@@ -71,12 +72,13 @@ def label_session(client: Any) -> int | None:
 
 
 @cache
+@isolating_check()
 def _observe_requests(client_class: Any) -> None:
     send = client_class._await_with_session_monitoring
 
     @wraps(send)
     async def observe_and_send(client: Any, *args: Any, **kwargs: Any) -> Any:
-        if (observe := _observer.get()) is not None and client.is_connected():
+        if (observe := _observer.get()) is not None:
             observe(client)
         return await send(client, *args, **kwargs)
 

@@ -12,7 +12,9 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-try:
+from perdure.ai import requirements as _requirements
+
+with _requirements.importing(_requirements.OPENAI_AGENTS):
     from agents import Model, ModelProvider, ModelResponse, ModelSettings, MultiProvider
     from agents.exceptions import (
         InputGuardrailTripwireTriggered,
@@ -31,11 +33,6 @@ try:
 
     from perdure.ai import openai_patches as _patches
     from perdure.ai import openai_records as _records
-except ImportError as failure:
-    raise ImportError(
-        "perdure.ai.openai_agents needs openai-agents 0.28 or newer: "
-        "pip install 'perdure[openai-agents]'"
-    ) from failure
 
 from perdure.ai.model_requests import request_model
 from perdure.ai.refusals import is_bad_response, is_final_code

@@ -13,7 +13,7 @@ from agents.tool import (
 )
 
 from perdure.ai.tool_errors import ToolPolicy
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import is_in_handler, running_handler_attempt
 from perdure.sdk.runtime.loop import HandlerExecutor, executors
 from perdure.sdk.steps.caller_policy import using_policy
@@ -65,7 +65,7 @@ def _resolve_cache_key(self: Any, *args: Any, **options: Any) -> str | None:
     before each request, so it is also the place to notice a model that isn't wrapped.
     """
     if is_in_handler():
-        _check_model(options["model"])
+        _check_model(options.get("model"))
         start = running_handler_attempt().start
         self.run_state = None  # handlers may store it, and in-flight journals lack the key
         if getattr(options["session"], "session_id", None) == STATE_SESSION_ID:
@@ -74,6 +74,7 @@ def _resolve_cache_key(self: Any, *args: Any, **options: Any) -> str | None:
     return _original_resolve(self, *args, **options)
 
 
+@isolating_check()
 def _check_model(model: object) -> None:
     if type(model) in (OpenAIChatCompletionsModel, OpenAIResponsesModel):
         warn_of_mistake(

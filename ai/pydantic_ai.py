@@ -8,7 +8,9 @@ from functools import partial
 from typing import Any, Literal, cast
 from weakref import WeakValueDictionary
 
-try:
+from perdure.ai import requirements as _requirements
+
+with _requirements.importing(_requirements.PYDANTIC_AI):
     from pydantic import JsonValue
     from pydantic.errors import PydanticUserError
     from pydantic_ai.agent import Agent, EventStreamHandler
@@ -57,11 +59,6 @@ try:
     from perdure.ai.pydantic_mcp import call_unmanaged, find_session, keeping_sessions
     from perdure.ai.pydantic_streams import capture_events, restore_events, tap_events
     from perdure.ai.pydantic_tools import calling_tool, find_function, report_subagent
-except ImportError as failure:
-    raise ImportError(
-        "perdure.ai.pydantic_ai needs pydantic-ai-slim 2.81 or newer: "
-        "pip install 'perdure[pydantic-ai]'"
-    ) from failure
 
 from perdure.ai.event_packing import pack_events
 from perdure.ai.mcp_labels import find_recorded_labels
@@ -79,7 +76,7 @@ from perdure.sdk.errors import (
     StepFailed,
     TerminalError,
 )
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 from perdure.sdk.runtime.handler_attempt import current, is_in_handler
 from perdure.sdk.source_location import find_user_code
@@ -359,7 +356,8 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         )
         with using_policy(_choose_policy(operation_id)):
             result = work()
-        outcome = await _watch_deps(result, cache_key)
+        _watch_deps(result, cache_key)
+        outcome = await result
         record_durable_unit(executed=has_run)
         if "error" in outcome:
             raise decode_error(outcome["error"])
@@ -467,10 +465,10 @@ def _is_final(error: Exception, is_request: bool) -> bool:
     return (is_refused if is_request else has_final_status)(error) or is_non_retryable(error)
 
 
-def _watch_deps(result: Awaitable[Any], inputs: tuple[object, ...]) -> Awaitable[Any]:
-    """Warns if a step is a tool that modifies ``ctx.deps``. Returns the step's ``result``."""
+@isolating_check()
+def _watch_deps(result: Awaitable[Any], inputs: tuple[object, ...]) -> None:
+    """Warns if a step is a tool that modifies ``ctx.deps``."""
     match inputs:
         case str(name), _, RunContext() as ctx, tool:
             schema = getattr(getattr(tool, "call_func", None), "__self__", None)
             watch_changes(result, name, getattr(schema, "function", type(tool)), [ctx])
-    return result

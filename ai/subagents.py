@@ -1,10 +1,11 @@
 """Warns of an agent that runs inside a tool's step, where none of its work is recorded."""
 
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.source_location import describe_function
 from perdure.sdk.steps.current_step import running_step
 
 
+@isolating_check()
 def warn_of_subagent(tool: object, advice: str) -> None:
     """Logs a warning if the caller is in a step that may be repeated.
 
