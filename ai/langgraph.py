@@ -25,6 +25,7 @@ with _requirements.importing(_requirements.LANGGRAPH):
 
     from perdure.ai import langgraph_cache as _cache  # noqa: F401
     from perdure.ai import langgraph_callbacks as _callbacks  # noqa: F401
+    from perdure.ai import langgraph_ids as _ids  # noqa: F401
     from perdure.ai import langgraph_memory as _memory  # noqa: F401
     from perdure.ai.langgraph_errors import FunctionPolicy
     from perdure.ai.langgraph_events import Events, Listeners
