@@ -161,7 +161,8 @@ def _check_sessions(service: object) -> None:
         loop = current().loop
         if _first_loops.setdefault(service, ref(loop))() is not loop:
             warn_of_mistake(
+                "shared-sessions",
                 f"{run_location.get()} uses an InMemorySessionService that outlives the handler, "
                 "so a replay sees the events of earlier attempts. Create the service in the "
-                "handler, or use `StateSessions` to keep the conversation"
+                "handler, or use `StateSessions` to keep the conversation",
             )

@@ -34,8 +34,9 @@ def report_subagent() -> None:
 def _check_toolsets(*, agent: Any, **_: Any) -> None:
     if any(map(_is_mcp_toolset, getattr(agent, "tools", ()))):
         warn_of_mistake(
+            "mcp-toolset",
             f"{run_location.get()} runs an agent with an McpToolset, which can't connect from a "
-            "handler. Replace it with a tool that has @step, and that opens its own MCP session"
+            "handler. Replace it with a tool that has @step, and that opens its own MCP session",
         )
 
 

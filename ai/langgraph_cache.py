@@ -12,9 +12,10 @@ def _check_cache(run: Any) -> None:
     if run.cache is not None and is_in_handler():
         for name in sorted({task.name for task in run.tasks.values() if task.cache_key}):
             warn_of_mistake(
+                "cached-node",
                 f"{current().loop.find_caller()} runs a graph in which {name} has a CachePolicy. "
                 "A cache hit skips its steps, so a replay can fail with a journal mismatch. Remove "
-                "`cache_policy`, and look up cached results inside a step instead"
+                "`cache_policy`, and look up cached results inside a step instead",
             )
 
 

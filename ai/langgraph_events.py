@@ -96,8 +96,9 @@ class Events:
         """Reports that the attempt has failed, so that there is no result to attach events to."""
         if self._events:
             warn_of_mistake(
+                "discarded-events",
                 f"{location} raised an exception in a step, so the events that it had streamed are "
-                "discarded. To receive them, make it an `async` function without `durable`"
+                "discarded. To receive them, make it an `async` function without `durable`",
             )
 
     def attach(self, outcome: bytes) -> bytes:
@@ -120,9 +121,10 @@ def _prepare(value: Any) -> Any:
         _serializer.dumps_typed(value)
     except TypeError:
         warn_of_mistake(
+            "unrecorded-event",
             f"{find_user_code()} streams a value of type {type(value).__name__}, which can't be "
             "recorded, so the handler receives its repr(). Stream values that a checkpoint can "
-            "store, or make the function `async`"
+            "store, or make the function `async`",
         )
         return repr(value)
     return value

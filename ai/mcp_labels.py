@@ -45,9 +45,10 @@ def watching_sessions(earlier: Labels, caller: str) -> Iterator[Labels]:
         labels[server] = label
         if earlier.get(server, label) != label:
             warn_of_mistake(
+                "mcp-reconnected",
                 f"{caller} reconnected to its MCP server, which has lost any state of the earlier "
                 "session. If its tools depend on such state, store it outside the session and pass "
-                "its ID as an argument, or open the connection and make all the calls in one step"
+                "its ID as an argument, or open the connection and make all the calls in one step",
             )
 
     if client_class := getattr(sys.modules.get("fastmcp.client.client"), "Client", None):

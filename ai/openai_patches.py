@@ -51,9 +51,10 @@ async def _invoke_tool(**options: Any) -> Any:
             return await _invoke_function_tool_with_metadata(**options)
     if isinstance(step := running_step.get(), StepAttempt) and step._is_repeatable:
         warn_of_mistake(
+            "agent-in-step",
             f"step {step.name} ({step.location}) runs an agent, whose tool calls are all repeated "
             "if the step is retried. Use `agent.as_tool(...)`, or make it an async function "
-            "without @step that awaits `Runner.run` with `durable_models()`"
+            "without @step that awaits `Runner.run` with `durable_models()`",
         )
     return await _invoke_function_tool_with_metadata(**options)
 
@@ -78,9 +79,11 @@ def _resolve_cache_key(self: Any, *args: Any, **options: Any) -> str | None:
 def _check_model(model: object) -> None:
     if type(model) in (OpenAIChatCompletionsModel, OpenAIResponsesModel):
         warn_of_mistake(
+            "unrecorded-model",
             f"{running_handler_attempt().loop.find_caller()} runs an agent whose model requests "
             "aren't steps. Pass `run_config=RunConfig(model_provider=durable_models())` to every "
-            "run, including those in tools and guardrails, and wrap model objects in `DurableModel`"
+            "run, including those in tools and guardrails, and wrap model objects in "
+            "`DurableModel`",
         )
 
 

@@ -205,9 +205,10 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         result = await capture_events(super()._model_request_stream_operation, params)
         if not hasattr(result, "events") and super()._model_stream_event_handler() is None:
             warn_of_mistake(
+                "lost-deltas",
                 f"the agent at {self._location} streams a response whose deltas can't be replayed, "
                 "so the handler receives each part as a single event. To receive the deltas, use "
-                "`Durable(event_stream_handler=...)`"
+                "`Durable(event_stream_handler=...)`",
             )
         return result
 

@@ -16,6 +16,7 @@ def warn_of_subagent(tool: object, advice: str) -> None:
     step = running_step.get()
     if tool is not None and step is not None and step._is_repeatable:
         warn_of_mistake(
+            "agent-in-step",
             f"the tool at {describe_function(tool)} runs an agent inside step {step.name}, so each "
-            f"retry of that step repeats all of the agent's requests and tool calls. {advice}"
+            f"retry of that step repeats all of the agent's requests and tool calls. {advice}",
         )
