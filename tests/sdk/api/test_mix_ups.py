@@ -12,7 +12,7 @@ from tests.sdk.fleet_program import (
 
 from perdure import AesGcmCodec, step
 from perdure.embed.check import journals
-from perdure.proto.frames import encode_frame
+from perdure.proto.frames import FrameReader, MessageType, encode_frame
 from perdure.sdk.detectors import changed_arguments
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.arguments import ArgumentComparison
@@ -81,6 +81,11 @@ def test_each_line_is_warned_of_once(
     FleetProgram().record("ab").record("xy").record("xy")
     assert caplog.text.count("with different arguments") == 1
     assert caplog.text.index("uuid.uuid4()") < caplog.text.index("of a set")
+
+
+def test_server_that_has_not_asked_gets_no_report() -> None:
+    frames = FrameReader(1 << 20).feed(FleetProgram().record("a").record("xy").sent)
+    assert frames and MessageType.ATTEMPT_REPORT not in [each.type for each in frames]
 
 
 def test_one_collision_among_many_changes_is_no_mix_up() -> None:
