@@ -275,8 +275,8 @@ def to_state(messages: Sequence[BaseMessage]) -> list[Any]:
 
         self.messages = to_state(result["messages"])  # messages = state(factory=list[AnyMessage])
 
-    LangGraph assigns random IDs to messages, which would differ on replay, so this replaces them
-    with their positions. Model responses retain their IDs, which are recorded in the journal.
+    A message that was created outside the handler has a random ID, so this replaces IDs with
+    positions. Model responses retain their IDs, which are recorded in the journal.
 
     Args:
         messages: The messages of the conversation.

@@ -263,7 +263,7 @@ def _find(module: str, name: str) -> tuple[str, list[Definition], str] | None:
                 origin, after = _find(module, target), body[number + 1]
                 assert origin and isinstance(after, ast.Expr)
                 return *origin[:2], cleandoc(ast.literal_eval(after.value))
-        for each in [node, *(node.body if isinstance(node, ast.If | ast.Try) else ())]:
+        for each in [node, *(node.body if isinstance(node, ast.If | ast.Try | ast.With) else ())]:
             is_ours = isinstance(each, ast.ImportFrom) and str(each.module).startswith("perdure.")
             if is_ours and name in [alias.asname or alias.name for alias in each.names]:
                 original = next(a.name for a in each.names if name == (a.asname or a.name))

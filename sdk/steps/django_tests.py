@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from perdure.sdk.errors import NeedsCorrection
 from perdure.sdk.steps.current_step import running_step
+from perdure.sdk.steps.django_names import is_test_runner, require_test_names
 
 REAL_DATABASES_VARIABLE = "_PERDURE_REAL_DATABASES"
 """The environment variable that lists the project's real databases, which tests must not use.
@@ -37,8 +38,10 @@ real_process_blocks = list[object]()
 
 def is_django_test() -> bool:
     """Returns whether Django's test runner or pytest-django is running tests."""
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(state, "saved_data")
+    utils = sys.modules.get("django.test.utils")
+    if utils is not None and is_test_runner():
+        require_test_names()
+    return hasattr(getattr(utils, "_TestState", None), "saved_data")
 
 
 def refuse(reason: str) -> NoReturn:

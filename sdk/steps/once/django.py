@@ -19,7 +19,9 @@ from django.db.backends.signals import connection_created
 from django.db.backends.utils import CursorWrapper
 from django.utils.module_loading import import_string
 
+from perdure.core.private_names import require_names
 from perdure.sdk.errors import text_of
+from perdure.sdk.steps.django_names import TRANSACTIONS
 from perdure.sdk.steps.once.cursors import checked_class
 from perdure.sdk.steps.once.database import TABLE, Database, Refused, Result, fill
 from perdure.sdk.steps.once.guard import current_guard, is_repeatable
@@ -336,4 +338,5 @@ def _close_old_connections() -> None:
             each.close_if_unusable_or_obsolete()
 
 
+require_names("`once=transaction.atomic`", TRANSACTIONS)
 connection_created.connect(_watch)

@@ -1,11 +1,13 @@
 """The Django app configuration for ``perdure.django``."""
 
-import sys
 from importlib import import_module
 
 from django.apps import AppConfig
 from django.core import checks
 from django.db.models.signals import post_migrate
+
+from perdure.core.private_names import require_names
+from perdure.sdk.steps.django_names import TRANSACTIONS, is_test_runner
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
@@ -16,9 +18,10 @@ class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
 
     def ready(self) -> None:
         """Registers the system checks, and sets up test support under a test runner."""
+        require_names(self.name, TRANSACTIONS)
         import_module("perdure.django.tasks_api")
         checks.register(_check_schedules)
-        if "pytest_django" in sys.modules or sys.argv[1:2] == ["test"]:
+        if is_test_runner():
             from perdure.django.testing import note_real_databases, reset_step_table
 
             note_real_databases()
