@@ -212,7 +212,8 @@ class Durable(EngineDriver):
             step: The step, handler or resource to replace. ``Bank.charge`` replaces a method for
                 all instances, and ``bank.charge`` only for that instance or object key.
             result: The value to return, or a function that computes it from the arguments. For a
-                resource, it is always the value itself. Defaults to None.
+                resource, it is always the value itself. A synchronous function for a synchronous
+                step runs in a thread, like the step. Defaults to None.
             fails: Exceptions that the first attempts raise, one each. Empty by default.
             lost: The number of further attempts that take effect but then raise
                 ``ConnectionError``, as if the response had been lost. Defaults to 0.
@@ -244,8 +245,8 @@ class Durable(EngineDriver):
         """A ``SyncClient`` connected to the test's engine.
 
         Use it to test code that needs a client. After each request, handlers run until they block.
-        The virtual clock skips ahead while the client waits for a result. Synchronous steps can use
-        this client too, and async steps can use ``durable_async.client``.
+        The virtual clock skips ahead while the client waits for a result. Synchronous steps and
+        their stubs can use this client too, and async steps can use ``durable_async.client``.
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 
@@ -258,6 +259,14 @@ class Durable(EngineDriver):
         if self._engine.is_open:
             raise RuntimeError("call run_schedules() before running the first handler")
         self._engine.has_schedules = True
+
+    def run_processes_in_threads(self) -> None:
+        """Runs steps with ``process=True`` or ``"fork"`` in threads for the rest of the test.
+
+        Mocks and stubs then apply inside these steps, which they don't in another process.
+        Arguments and results are still pickled, but a timeout can't interrupt or kill a thread.
+        """
+        self._hooks.starts_processes = False
 
     def run_tasks(self) -> None:
         """Runs the test's Django tasks to completion, skipping their delays and retry delays.

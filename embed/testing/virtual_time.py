@@ -10,10 +10,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from math import inf
-from typing import TypeVar
+from typing import Any, TypeVar
 from unittest import mock
 
 from perdure.core.clock import SystemClock
+from perdure.embed.testing.stub_threads import release_loop
 from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serialization.frozen_dates import FREEZEGUN
 
@@ -117,6 +118,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         return self._virtual_clock.monotonic()
+
+    def call_soon_threadsafe(self, *args: Any, **kwargs: Any) -> asyncio.Handle:
+        release_loop()  # this is how every request from a stub's thread arrives
+        return super().call_soon_threadsafe(*args, **kwargs)
 
 
 class _IdleSelector(selectors.DefaultSelector):

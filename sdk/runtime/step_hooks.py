@@ -22,6 +22,9 @@ class StepHooks:
     schedule_result: Callable[[Callable[[], None]], None] | None = None
     """If set, receives the function that sends a step's result, and decides when to call it."""
 
+    starts_processes = True
+    """If False, steps with ``process=True`` run in threads."""
+
     def on_attempt(self, invocation_id: str, step: str) -> None:
         """Called before each attempt of a step."""
 

@@ -49,14 +49,14 @@ async def run_in_process(
     """Runs one attempt of a step in a new process, and returns the step's result.
 
     This waits for the process to exit. A process that lingers after the step has ended is killed.
-    Django tests use the current process by default (see ``_run_in_test``).
+    Tests can use the current process instead, as Django's do by default (see ``_run_in_test``).
     """
     function = step.function  # `call.func` may be a copy
-    test_settings = None
-    if django_tests.is_django_test():
-        if not django_tests.real_process_blocks:
-            return await _run_in_test(attempt, function, split_call(call), run_async)
-        test_settings = django_tests.pack_overrides()
+    is_django_test = django_tests.is_django_test()
+    prefers_thread = is_django_test or not attempt.handler_attempt.steps.hooks.starts_processes
+    if prefers_thread and not django_tests.real_process_blocks:
+        return await _run_in_test(attempt, function, split_call(call), run_async)
+    test_settings = django_tests.pack_overrides() if is_django_test else None
     slots = _slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(STEP_PROCESSES_MAX))
     async with slots:
         job = _make_job(attempt, function, split_call(call))
@@ -67,7 +67,7 @@ async def run_in_process(
 async def _run_in_test(
     attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Runs a ``process=True`` step in the current process during a Django test.
+    """Runs a ``process=True`` step in the current process during a test.
 
     This lets the step see the test's databases, settings and mocks. The arguments and result are
     still pickled, so that the test catches pickling errors.

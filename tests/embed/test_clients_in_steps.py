@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -66,6 +67,55 @@ def test_sync_step_sends_signals_and_calls(durable):
     application.client = durable.client
     run = durable.run(run_step, "use_sync_client")
     assert (run.result, run.tries("use_sync_client")) == ("listen 86400", 1)
+
+
+@jobs.handler
+async def gather_naps(count: int) -> list[int]:
+    return await asyncio.gather(*(call_nap() for _ in range(count)))
+
+
+def test_stub_of_a_sync_step_sends_signals_and_calls(durable):
+    application.client = durable.client
+    durable.stub(use_sync_client, use_sync_client.function)
+    run = durable.run(run_step, "use_sync_client")
+    assert (run.result, run.tries("use_sync_client")) == ("listen 86400", 1)
+
+
+def test_gathered_stubs_call_concurrently(durable):
+    durable.stub(call_nap, lambda: durable.client.call(nap, 3600))
+    started = durable.now
+    assert durable.run(gather_naps, 40).result == [3600] * 40
+    assert (durable.now - started).total_seconds() < 7200
+
+
+def test_stub_uses_the_client_from_its_own_pool(durable):
+    def call_from_pool():
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(durable.client.call, nap, 7).result()
+
+    durable.stub(call_nap, call_from_pool)
+    assert durable.run(run_step, "call_nap").result == 7
+
+
+def test_stub_in_an_async_test_leaves_the_loop_to_its_callee(durable, durable_async):
+    durable.stub(block)
+    durable.stub(call_nap, lambda: durable.client.call(run_step, "block") or 7)
+    assert asyncio.run(durable_async.run(run_step, "call_nap")).result == 7
+
+
+def test_waiting_stub_can_be_cancelled(durable):
+    durable.stub(call_nap, lambda: durable.client.call(nap, 3600))
+    run = durable.start(run_step, "call_nap")
+    run.cancel()
+    durable.advance(hours=2)
+    with pytest.raises(TerminalError, match="cancel"):
+        _ = run.result
+
+
+def test_stubs_without_requests_run_one_at_a_time(durable):
+    numbers = iter(range(1000))
+    durable.stub(call_nap, lambda: sum(range(200_000)) and next(numbers))
+    assert durable.run(gather_naps, 20).result == [*range(20)]
 
 
 def test_async_step_sends_signals_and_calls(durable_async):

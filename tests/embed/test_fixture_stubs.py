@@ -1,6 +1,8 @@
 """A stub either takes effect or raises."""
 
+import asyncio
 import sqlite3
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial, wraps
 
@@ -211,3 +213,25 @@ def test_process_refuses_to_run_what_is_stubbed(durable, kind):
     durable.stub(database if kind == "resource" else Bank.refund, "stubbed")
     with pytest.raises(Stuck, match="stubs don't reach"):
         _ = durable.run(isolate, kind).result
+
+
+@pytest.mark.parametrize("kind", ["step", "resource"])
+def test_stubs_reach_a_process_step_that_runs_in_a_thread(durable, kind):
+    durable.run_processes_in_threads()
+    durable.stub(database if kind == "resource" else Bank.refund, "stubbed")
+    assert durable.run(isolate, kind).result == "stubbed"
+
+
+def test_mocks_reach_a_process_step_in_an_async_test(durable_async, monkeypatch):
+    durable_async.run_processes_in_threads()
+    monkeypatch.setitem(globals(), "database", lambda: "mocked")
+    assert asyncio.run(durable_async.run(isolate, "resource")).result == "mocked"
+
+
+def test_async_stub_of_a_synchronous_step_runs_on_the_tests_thread(durable):
+    async def read() -> str:
+        return connection.execute("select 'stubbed'").fetchone()[0]
+
+    with closing(sqlite3.connect(":memory:")) as connection:
+        durable.stub(connect, read)
+        assert durable.run(reconnect).result == "stubbed"

@@ -65,6 +65,11 @@ def test_stub_replaces_a_task(durable):
     assert stub.calls == [(0,), (0,)]
 
 
+def test_stub_of_a_synchronous_task_can_use_the_client(durable):
+    durable.stub(tasks.add, lambda _: len([*durable.client.list()]))
+    assert durable.run(*as_call(tasks.add, 1)).result.value == 1
+
+
 def test_stub_replaces_a_task_that_has_its_own_process(durable):
     durable.stub(pipeline.block)
     assert durable.run(pipeline.describe_failure, "block").result == []
