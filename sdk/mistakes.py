@@ -12,8 +12,9 @@ import logging
 import re
 import sys
 import warnings
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ContextDecorator
+from traceback import walk_tb
+from types import TracebackType
 from typing import get_args
 
 from perdure.sdk.own_log import log as _log
@@ -105,13 +106,31 @@ def find_ignored() -> frozenset[str]:
     return frozenset(filter(is_ignored, get_args(WarningName)))
 
 
-@contextmanager
-def isolating_check() -> Iterator[None]:
-    """Abandons a check that can't inspect the program's objects. Also works as a decorator."""
-    try:
-        yield
-    except Exception:  # bulkhead: looking for a mistake must never fail a working program
-        _log.debug("skipped a check for likely mistakes", exc_info=True)
+def isolating_check(*verdicts: type[Exception]) -> "_Isolation":
+    """Skips a check that fails. Use it in a ``with`` statement, or to decorate a procedure.
+
+    A check may be unable to inspect the program's objects, or may use a private name that a library
+    has dropped. Only what it raises on purpose gets through: the exceptions in ``verdicts``, and a
+    warning that the program's filters turn into an error.
+    """
+    return _Isolation(verdicts)
+
+
+class _Isolation(ContextDecorator):
+    def __init__(self, verdicts: tuple[type[Exception], ...]) -> None:
+        self._verdicts = verdicts
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, error: BaseException | None, trace: TracebackType | None) -> bool:
+        if not isinstance(error, Exception) or isinstance(error, self._verdicts):
+            return False
+        *_, (raiser, _) = walk_tb(trace)
+        if isinstance(error, Warning) and raiser.f_code is issue_warning.__code__:
+            return False
+        _log.debug("skipped a check for likely mistakes", exc_info=error)
+        return True
 
 
 def _matches(pattern: re.Pattern[str] | str | None, text: str) -> bool:

@@ -27,6 +27,7 @@ from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.propagation import add_handler_context, propagated
 from perdure.sdk.runtime.results import read_declared, read_result
 from perdure.sdk.runtime.set_order import restore_set_order
+from perdure.sdk.runtime.unawaited import guard_work
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.source_location import find_user_code
@@ -285,7 +286,9 @@ class CallOptions(Generic[P, R]):
         if sagas is not None:
             sagas.tree.add_command(made)
         made.place = journal.last_place
-        if strict_mode.is_enabled or attempt.loop.is_paused:
+        if attempt.loop.is_paused:
+            guard_work(made, self._format_reference(), can_be_sent=True)
+        elif strict_mode.is_enabled:
             watch_future(made, self._format_reference(), can_be_sent=True)
         return made
 

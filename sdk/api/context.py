@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 import msgspec
 
 from perdure.core.ids import IdError, parse_awakeable_id
+from perdure.sdk import strict_mode
 from perdure.sdk.api.calls import Call, Sent
-from perdure.sdk.detectors.awaited import guard_future, watch_condition, watch_value
+from perdure.sdk.detectors.awaited import watch_condition, watch_value
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
@@ -23,6 +24,7 @@ from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
+from perdure.sdk.runtime.unawaited import guard_future, guard_value
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
 from perdure.sdk.source_location import find_user_code, is_users
@@ -93,7 +95,7 @@ class Awakeable(DurableFuture[T], Generic[T]):
     id: str
 
     def __bool__(self) -> bool:
-        if is_users(sys._getframe(1).f_code.co_filename):
+        if strict_mode.is_enabled and is_users(sys._getframe(1).f_code.co_filename):
             watch_condition(self, "an awakeable")
         return True
 
@@ -198,7 +200,10 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
     made.place = find_user_code()
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"signal {name}")
     attempt.signals.expect(made, read)
-    watch_value(made, f"signal {name}")
+    if attempt.loop.is_paused:
+        guard_value(made, f"signal {name}")
+    elif strict_mode.is_enabled:
+        watch_value(made, f"signal {name}")
     return made
 
 

@@ -35,7 +35,6 @@ from perdure.sdk.api.schedules import check_schedule
 from perdure.sdk.api.server_options import warn_of_declared_options
 from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
-from perdure.sdk.detectors.awaited import check_unawaited
 from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.mistakes import issue_warning, warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_exceptions
@@ -49,6 +48,7 @@ from perdure.sdk.runtime.pending import guard_coroutine
 from perdure.sdk.runtime.propagation import make_context, propagated
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
+from perdure.sdk.runtime.unawaited import wait_for_discarded
 from perdure.sdk.serialization.copies import copy_value
 from perdure.sdk.serialization.signature import Signature, encode_result, read_signature
 from perdure.sdk.serialization.signature_advice import explain_undefined
@@ -268,7 +268,7 @@ class Handler(Generic[P, R]):
         try:
             result = await definition.run_plainly(attempt, *target, **arguments)
             if attempt.loop.unawaited:
-                await check_unawaited(attempt)
+                await wait_for_discarded(attempt)
             await check_completed(attempt.completed_promises)
         except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:

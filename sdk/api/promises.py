@@ -5,7 +5,8 @@ from collections.abc import Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from perdure.sdk.detectors.awaited import guard_future, watch_value
+from perdure.sdk import strict_mode
+from perdure.sdk.detectors.awaited import watch_value
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.protocol import commands
@@ -16,6 +17,7 @@ from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result
 from perdure.sdk.runtime.set_order import restore_set_order
+from perdure.sdk.runtime.unawaited import guard_future, guard_value
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_user_code
@@ -47,7 +49,10 @@ class Promise(PendingResult, Generic[T]):
     def peek(self) -> "DurableFuture[T | None]":
         """Returns a future for the current value, which is None if the promise is unresolved."""
         found = self._ask(commands.peek_promise, self._codec)
-        watch_value(found, f"promise {self._name}")
+        if found.durable_loop.is_paused:
+            guard_value(found, f"promise {self._name}")
+        elif strict_mode.is_enabled:
+            watch_value(found, f"promise {self._name}")
         return found
 
     def __bool__(self) -> bool:

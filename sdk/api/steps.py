@@ -45,6 +45,7 @@ from perdure.sdk.runtime.handler_attempt import (
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.results import read_declared
 from perdure.sdk.runtime.step_errors import restore_step_error
+from perdure.sdk.runtime.unawaited import guard_work
 from perdure.sdk.serialization.closures import find_scope
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
@@ -276,11 +277,14 @@ class Step(Generic[P, R]):
 
     def _watch(self, result: StepResult[R], arguments: tuple[Any, ...]) -> None:
         """Sets up the checks for mistakes in how the handler uses this call."""
-        watch_future(result, self.name)
+        if result.durable_loop.is_paused:
+            guard_work(result, self.name)
+        else:
+            watch_future(result, self.name)
         if strict_mode.is_enabled:
             from perdure.sdk.detectors.lost_changes import watch_changes  # unused in production
 
-            result.callers = tuple(find_callers())
+            result.callers = find_callers()
             watch_changes(result, self.name, self._function, arguments)
 
     def _add_digest(self, attempt: HandlerAttempt, command: commands.Command) -> commands.Command:

@@ -29,13 +29,13 @@ from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.steps import StepOptions
-from perdure.sdk.detectors.awaited import watch_handle
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.mistakes import issue_warning
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
+from perdure.sdk.runtime.unawaited import note_handle
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import DirectCall
 from perdure.sdk.steps.once.opening import run_blocking
@@ -65,7 +65,7 @@ class Pending(PendingHandle, Generic[R]):
 
     def __init__(self, future: Awaitable[R]) -> None:
         self._future = future
-        watch_handle(future)
+        note_handle(future)
 
     def result(self) -> R:
         """Waits for the call or step to complete and returns its result."""

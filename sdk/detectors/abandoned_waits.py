@@ -7,24 +7,72 @@ here affects delivery.
 
 import asyncio
 import sys
+from collections import deque
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from perdure.proto.frames import MessageType
-from perdure.sdk.detectors.awaited import note_waiting
-from perdure.sdk.mistakes import issue_warning, log_warning
+from perdure.sdk import strict_mode
+from perdure.sdk.mistakes import isolating_check, issue_warning, log_warning
 from perdure.sdk.runtime.asyncio_internals import add_mixin
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.unawaited import note_waiting
 from perdure.sdk.runtime.waiting import find_unattended, has_lost_race
 from perdure.sdk.source_location import is_users
-
-if TYPE_CHECKING:
-    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 _ADVICE = "Call `signal()` once and reuse its future, or cancel the wait that you no longer need"
 
 
-class IdleWait(NamedTuple):
+class SignalWaits:
+    """Follows one attempt's waits for named signals."""
+
+    def __init__(self, attempt: HandlerAttempt) -> None:
+        self.contested = set[str]()  # a wait has begun behind another one, or an unread signal
+        self.reported = set[str]()
+        self._attempt = attempt
+        self._unread: dict[str, deque[_IdleWait]] = {}  # they were idle when their signals arrived
+        self._warned = set[str]()
+
+    @property
+    def lost(self) -> list[str]:
+        """The signals that have gone to a future that the handler has never looked at."""
+        return [name for name, waits in self._unread.items() if any(each.is_lost for each in waits)]
+
+    def note_wait(self, name: str) -> None:
+        if len(self._attempt.signals.waiting[name]) > 1 or name in self._unread:
+            self.contested.add(name)
+
+    @isolating_check()
+    def note_signal(self, name: str) -> None:
+        if idle := _find_idle_wait(self._attempt.signals.waiting[name][0]):
+            idle.track_reading()
+            self._unread.setdefault(name, deque()).append(idle)
+
+    @isolating_check()
+    def report_abandoned(self, main: "asyncio.Task[Any]") -> None:
+        """Reports waits that keep a signal from a later wait, once for each name.
+
+        Call this while all tasks are waiting. Only the oldest and the newest wait are compared, so
+        that the cost doesn't grow with a long loop or a large ``gather``.
+        """
+        for name in [*self.contested]:
+            futures, unread = self._attempt.signals.trim(name), self._unread.get(name, deque())
+            while unread and unread[0].is_read:
+                unread.popleft()
+            if not futures or name in self.reported:
+                self.contested.remove(name)
+            elif unread and unread[0].holder.done() and unread[0].is_blocking(futures[-1], main):
+                self.reported.add(name)
+                _report_unread(self._attempt, unread[0], futures[-1])
+            elif strict_mode.is_enabled and name not in self._warned:
+                idle = _find_idle_wait(futures[0])
+                if idle and idle.has_lost_race and idle.is_blocking(futures[-1], main):
+                    self._warned.add(name)
+                    _warn_of_abandoned(idle, futures[-1])
+
+
+class _IdleWait(NamedTuple):
     """A wait for a signal that nothing is awaiting at the moment. The handler may return to it."""
 
     holder: "asyncio.Future[Any]"  # the signal's future, or a task or ``gather`` around it
@@ -59,13 +107,13 @@ class IdleWait(NamedTuple):
         return _is_listener(holder) and not isinstance(self.holder, asyncio.Task)
 
 
-def find_idle_wait(future: DurableFuture[Any]) -> IdleWait | None:
+def _find_idle_wait(future: DurableFuture[Any]) -> _IdleWait | None:
     """Returns None if something is going to react when a signal's future is resolved."""
     holder = find_unattended(future)
-    return None if holder is None or _is_listener(holder) else IdleWait(holder, future.place)
+    return None if holder is None or _is_listener(holder) else _IdleWait(holder, future.place)
 
 
-def warn_of_abandoned(abandoned: IdleWait, later: DurableFuture[Any]) -> None:
+def _warn_of_abandoned(abandoned: _IdleWait, later: DurableFuture[Any]) -> None:
     """Issues a ``RuntimeWarning`` for a wait that has begun behind an abandoned one."""
     issue_warning(
         "abandoned-wait",
@@ -75,7 +123,7 @@ def warn_of_abandoned(abandoned: IdleWait, later: DurableFuture[Any]) -> None:
     )
 
 
-def report_unread(attempt: "HandlerAttempt", taker: IdleWait, later: DurableFuture[Any]) -> None:
+def _report_unread(attempt: HandlerAttempt, taker: _IdleWait, later: DurableFuture[Any]) -> None:
     """Reports an unread signal in the log, and to the server for the invocation's diagnosis."""
     text = (
         f"{later.place} waits for signal {later.signal!r}, but one has already gone to an earlier "

@@ -24,13 +24,16 @@ Line = tuple[str, int]  # a file and a line number
 _CATCHABLE = (*StepFailed.__mro__, TimeoutError, asyncio.CancelledError)
 
 
-def find_callers() -> Iterator[Line]:
-    """Yields the lines of user code that the handler's current task is executing."""
-    for frame, line in walk_stack(sys._getframe()):
-        if frame.f_code is DurableLoop.run_until_idle.__code__:
-            return
-        if is_users(frame.f_code.co_filename):
-            yield frame.f_code.co_filename, line
+def find_callers() -> tuple[Line, ...]:
+    """Returns the lines of user code that the handler's current task is executing."""
+    lines = []
+    with isolating_check():
+        for frame, line in walk_stack(sys._getframe()):
+            if frame.f_code is DurableLoop.run_until_idle.__code__:
+                break
+            if is_users(frame.f_code.co_filename):
+                lines.append((frame.f_code.co_filename, line))
+    return tuple(lines)
 
 
 @isolating_check()

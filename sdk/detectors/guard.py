@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import date, datetime
 from functools import cache, partial
-from importlib.resources import _common as resources
+from importlib import resources
 from types import CodeType, FrameType
 from typing import Any, NoReturn
 
@@ -23,6 +23,7 @@ from perdure.sdk import strict_mode
 from perdure.sdk.detectors.awaited import WatchedTask, note_concurrent
 from perdure.sdk.detectors.global_updates import find_updates, warn_of_repeated_updates
 from perdure.sdk.errors import OutsideStep
+from perdure.sdk.mistakes import isolating_check
 from perdure.sdk.runtime.default_values import is_in_recorded_factory
 from perdure.sdk.runtime.loop import DurableLoop, DurableTask
 from perdure.sdk.runtime.stdlib_patches import thread_observers
@@ -148,8 +149,9 @@ def _add_thread_hook() -> None:
 
 def _check_thread_start(_: object) -> None:
     loop = asyncio._get_running_loop()
-    if isinstance(loop, DurableLoop) and loop.is_guarded and _opens_for_user():
-        _refuse("starts a thread")
+    with isolating_check(OutsideStep):
+        if isinstance(loop, DurableLoop) and loop.is_guarded and _opens_for_user():
+            _refuse("starts a thread")
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
@@ -158,20 +160,21 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return
-    if event in _FILES:
-        if isinstance(args[0], str | bytes) and _opens_for_user():
+    with isolating_check(OutsideStep):
+        if event in _FILES:
+            if isinstance(args[0], str | bytes) and _opens_for_user():
+                path = os.fsdecode(args[0])
+                if _FILES[event] != "lists":
+                    _refuse(f"{_FILES[event]} {path}")
+                _check_read(loop, "lists", path)
+        elif event != "open":
+            if not _is_called_by(_QUIET_MODULES):
+                _refuse(_EFFECTS[event])
+        elif isinstance(args[0], str | bytes) and _opens_for_user():
             path = os.fsdecode(args[0])
-            if _FILES[event] != "lists":
-                _refuse(f"{_FILES[event]} {path}")
-            _check_read(loop, "lists", path)
-    elif event != "open":
-        if not _is_called_by(_QUIET_MODULES):
-            _refuse(_EFFECTS[event])
-    elif isinstance(args[0], str | bytes) and _opens_for_user():
-        path = os.fsdecode(args[0])
-        if args[2] & _WRITES and path != os.devnull:
-            _refuse(f"opens {path}")
-        _check_read(loop, "opens", path)
+            if args[2] & _WRITES and path != os.devnull:
+                _refuse(f"opens {path}")
+            _check_read(loop, "opens", path)
 
 
 def _check_read(loop: DurableLoop, verb: str, path: str) -> None:
@@ -273,23 +276,21 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
             _note_resources(function)  # for "return" events, this argument is the return value
         elif event == "return" and frame.f_code is _ENSURE_FUTURE:
             note_concurrent(function)  # a step is already a future, so no task reveals the intent
-        elif (
-            event == "call"
-            and is_users(frame.f_code.co_filename)
-            and find_updates(frame.f_code)
-            and _is_checked(frame)
-        ):
-            warn_of_repeated_updates(frame)
+        elif event == "call" and is_users(frame.f_code.co_filename):
+            with isolating_check():
+                if find_updates(frame.f_code) and _is_checked(frame):
+                    warn_of_repeated_updates(frame)
         return
     if getattr(function, "__name__", "") not in _WATCHED:  # fast path for almost every call
         return
-    module, name = _name_of(function)
-    if (module, name) == ("time", "sleep"):  # before Python 3.13 it has no audit event
-        _refuse(_EFFECTS["time.sleep"])
-    if name in _UNAUDITED and module in ("posix", "nt", "_thread") and _opens_for_user():
-        _check_unaudited(_UNAUDITED[name], frame)
-    if description := _describe_nondeterminism(function, frame):
-        _raise(description)
+    with isolating_check(OutsideStep):
+        module, name = _name_of(function)
+        if (module, name) == ("time", "sleep"):  # before Python 3.13 it has no audit event
+            _refuse(_EFFECTS["time.sleep"])
+        if name in _UNAUDITED and module in ("posix", "nt", "_thread") and _opens_for_user():
+            _check_unaudited(_UNAUDITED[name], frame)
+        if description := _describe_nondeterminism(function, frame):
+            _raise(description)
 
 
 def _observe(report: Callable[[str], None], frame: FrameType, event: str, function: Any) -> None:
@@ -298,10 +299,12 @@ def _observe(report: Callable[[str], None], frame: FrameType, event: str, functi
         _note_resources(function)
     if event != "c_call" or getattr(function, "__name__", "") not in _WATCHED:
         return
-    if description := _describe_nondeterminism(function, frame):
-        report(description)
+    with isolating_check(OutsideStep):
+        if description := _describe_nondeterminism(function, frame):
+            report(description)
 
 
+@isolating_check()
 def _note_resources(folder: Any) -> None:
     _resources.update(map(str, getattr(folder, "_paths", [folder])))
 
@@ -373,7 +376,7 @@ def _name_of(function: Any) -> tuple[str | None, str]:
 
 
 _ENSURE_FUTURE = asyncio.ensure_future.__code__
-_FIND_RESOURCES = resources.from_package.__code__
+_FIND_RESOURCES = resources.files.__code__
 _resources = set[str]()  # the package data folders that handlers have requested
 _SHARED_RANDOM = getattr(random, "_inst", None)  # the instance behind the module's functions
 _SEED = getattr(getattr(type(_SHARED_RANDOM), "seed", None), "__code__", None)

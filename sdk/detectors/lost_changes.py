@@ -23,6 +23,7 @@ from perdure.sdk.source_location import describe_function
 _STEPS_MAX = 8
 
 
+@mistakes.isolating_check()
 def watch_changes(result: object, name: str, function: Any, values: Iterable[Any]) -> None:
     """Warns if a step modifies ``values``, or the objects that ``function`` is bound to.
 
@@ -34,10 +35,8 @@ def watch_changes(result: object, name: str, function: Any, values: Iterable[Any
     if (attempt := loop.attempt) is None or attempt.handler is None or not attempt.runs_steps:
         return
     handler = (attempt.definition or attempt.handler).function
-    shared = []
-    with mistakes.isolating_check():
-        values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
-        shared = [each for each in values if type(each) not in ATOMS]
+    values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
+    shared = [each for each in values if type(each) not in ATOMS]
     if shared:
         if not isinstance(loop.turn_observer, _Comparison):
             loop.turn_observer = _Comparison(handler)

@@ -6,28 +6,41 @@ the handler may be resumed for another reason, and then finishes.
 """
 
 import asyncio
+from functools import cache
 from types import FrameType
 
-from perdure.sdk.mistakes import warn_of_mistake
-from perdure.sdk.runtime.asyncio_internals import find_primitive_caller
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
+from perdure.sdk.runtime.asyncio_internals import find_primitive_caller, observe_primitives
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.source_location import describe_line, is_users
 
 _OWNER = "_perdure_owner"
 
 
-def note_creation(primitive: object) -> None:
+@cache
+@isolating_check()
+def watch_primitives() -> None:
+    """Patches asyncio's primitives, once. They behave as before outside handlers."""
+    observe_primitives(_note_creation, _check_wait)
+
+
+def _note_creation(primitive: object) -> None:
     """Marks a new primitive as belonging to the running handler, if there is one."""
     if isinstance(loop := asyncio._get_running_loop(), DurableLoop):
-        vars(primitive)[_OWNER] = loop.token
+        with isolating_check():
+            vars(primitive)[_OWNER] = loop.token
 
 
-def check_wait(primitive: object, frame: FrameType) -> None:
+def _check_wait(primitive: object, frame: FrameType) -> None:
     """Warns if the program's own code in a handler is about to wait for a shared primitive."""
-    loop = asyncio._get_running_loop()
-    if not isinstance(loop, DurableLoop) or vars(primitive).get(_OWNER) is loop.token:
-        return
-    if loop.attempt is None or not loop.attempt.runs_steps:
+    if isinstance(loop := asyncio._get_running_loop(), DurableLoop):
+        _check_handler_wait(loop, primitive, frame)
+
+
+@isolating_check()
+def _check_handler_wait(loop: DurableLoop, primitive: object, frame: FrameType) -> None:
+    is_own = vars(primitive).get(_OWNER) is loop.token
+    if is_own or loop.attempt is None or not loop.attempt.runs_steps:
         return
     primitive, caller = find_primitive_caller(frame)
     if caller is not None and caller.f_code.co_qualname == "HandlerThread.run":

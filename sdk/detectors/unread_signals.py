@@ -3,12 +3,9 @@
 Their senders were told that they had arrived, so nothing else would reveal the loss.
 """
 
-from typing import TYPE_CHECKING
-
 from perdure.sdk import mistakes
-
-if TYPE_CHECKING:
-    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.detectors.abandoned_waits import SignalWaits
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 
 # Senders choose the names, and may include an ID in each one.
 _NAMES_PER_HANDLER_MAX = 10
@@ -16,12 +13,15 @@ _NAME_CHARACTERS_MAX = 100
 
 
 @mistakes.isolating_check()
-def warn_of_unread_signals(attempt: "HandlerAttempt") -> None:
+def warn_of_unread_signals(attempt: HandlerAttempt, waits: SignalWaits | None) -> None:
     """Logs a warning for each name. Call this once the handler has produced its output."""
     if attempt.run.next_declaration is not None or attempt.cancellation.is_delivered:
         return  # The next run inherits the signals, and a cancellation is meant to drop work.
+    unread = {*attempt.signals.unclaimed}
+    if waits is not None:
+        unread = unread.union(waits.lost) - waits.reported
     queued = (each.signal for each in attempt.journal.notifications)
-    names = {each for each in (*attempt.signals.unread, *queued) if isinstance(each, str)}
+    names = {each for each in (*unread, *queued) if isinstance(each, str)}
     if not names or (handler := attempt.handler) is None:
         return
     subject = f"{handler.service_name}/{handler.name} ended without reading the signal"

@@ -1,8 +1,9 @@
 """Warns of an empty workflow key, which usually comes from a value that was never filled in."""
 
-from perdure.sdk.mistakes import warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 
 
+@isolating_check()
 def warn_of_empty_key(workflow: str) -> None:
     """Logs a warning. The key stays valid, because a program may have a single such workflow."""
     warn_of_mistake(

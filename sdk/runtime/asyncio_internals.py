@@ -407,5 +407,6 @@ def operands_of(frame: FrameType) -> list[_Future]:
     """Returns the futures that a frame of ``wait`` or ``wait_for`` is suspended on, if any."""
     name = frame.f_code.co_name if frame.f_code.co_filename == _TASKS else ""
     if name == "_wait":
-        return [*frame.f_locals["fs"]]
-    return [frame.f_locals["fut"]] if name == "wait_for" else []
+        return [*frame.f_locals.get("fs", ())]
+    operand = frame.f_locals.get("fut") if name == "wait_for" else None
+    return [] if operand is None else [operand]

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from perdure.core.escaping import escape
 from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import HANDLER, AttemptReport, encode_report
 from perdure.sdk.runtime.failures import encode_description, shorten
@@ -32,20 +31,6 @@ def send_handler_report(attempt: "HandlerAttempt", error: BaseException | None =
         with attempt.loop.hidden():
             logs = attempt.logs.text()
             report = complete_report(AttemptReport(HANDLER), attempt, error, logs)
-        attempt.journal.send(MessageType.ATTEMPT_REPORT, encode_report(report))
-
-
-def send_argument_report(attempt: "HandlerAttempt") -> None:
-    """Tells the server if a complete replay had different arguments, and the server has asked.
-
-    The report identifies the step or call by position, so it needs no payload codec.
-    """
-    comparison = attempt.journal.arguments
-    if comparison is None or not attempt.start.capabilities.wants_changed_arguments:
-        return
-    if (difference := comparison.take_unexplained()) is not None:
-        location = "" if difference.location == "?" else escape(difference.location)
-        report = AttemptReport(HANDLER, changed_index=difference.index, changed_location=location)
         attempt.journal.send(MessageType.ATTEMPT_REPORT, encode_report(report))
 
 

@@ -19,10 +19,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec
 from perdure.core.clock import Clock
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import DEFER_CANCELLATION
-from perdure.sdk.detectors.awaited import log_unawaited
-from perdure.sdk.detectors.changed_arguments import warn_of_changed_arguments
-from perdure.sdk.detectors.dropped_tasks import warn_of_dropped_tasks
-from perdure.sdk.detectors.unread_signals import warn_of_unread_signals
 from perdure.sdk.errors import (
     AttemptOver,
     Failure,
@@ -38,7 +34,7 @@ from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.protocol.start_message import Start
 from perdure.sdk.runtime.asyncio_internals import error_of
-from perdure.sdk.runtime.attempt_reports import send_argument_report, send_handler_report
+from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.failures import (
@@ -61,7 +57,6 @@ from perdure.sdk.runtime.retry_delays import encode_seen_notifications, encode_w
 from perdure.sdk.runtime.runs import RunState
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 from perdure.sdk.runtime.slots import HandlerSlots
-from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.runtime.step_reporter import StepReporter, inherit_steps, queue_attempt_history
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.timers import Timers
@@ -78,6 +73,7 @@ if TYPE_CHECKING:
     from perdure.sdk.runtime.change_guards import ChangeGuards
     from perdure.sdk.runtime.log_tail import LogTail
     from perdure.sdk.runtime.observer import Observer
+    from perdure.sdk.runtime.watcher import Watcher
 
 # A synchronous handler suspends after waiting at least this long, to free its thread.
 THREAD_WAIT_MS = 1_000
@@ -121,6 +117,7 @@ class HandlerAttempt:
     cleanups: tuple[Callable[[], None], ...] = ()  # called once the attempt is over
     runs_middleware = True  # false in an inspection and in the automatic check
     observer: "Observer | None" = None  # set in a replay that is being inspected
+    watcher: "Watcher | None" = None  # looks for mistakes, and never affects the journal
     labels: LabelState | None = None
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     guards: "ChangeGuards | None" = None  # created by the first call of ``changed``
@@ -143,12 +140,11 @@ class HandlerAttempt:
         payloads: Payloads = UNCHANGED,
         live_steps: Registry | None = None,
     ) -> None:
-        """Creates an attempt.
+        """Creates an attempt. Use ``serving.attempts.create_attempt``, which also sets it up.
 
         ``live_steps`` is the process-wide registry of running steps, which includes steps started
         by earlier attempts.
         """
-        install_patches()
         self.clock = clock
         self.payloads = payloads
         self._registry = live_steps if live_steps is not None else {}
@@ -728,11 +724,8 @@ class HandlerAttempt:
                     return
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits before reaching it")
-        if self.signals.contested and self.runs_steps:
-            self.signals.report_abandoned(self, self._task)
-        if self.journal.arguments is not None and self.runs_steps:
-            send_argument_report(self)
-            warn_of_changed_arguments(self.start.name, self.journal.arguments)
+        if self.watcher is not None:
+            self.watcher.on_waiting(self._task)
 
     def _yield_replay(self, pacing: Pacing) -> None:
         self._has_yielded = self.loop.is_paused = True
@@ -809,18 +802,10 @@ class HandlerAttempt:
             return
         self.journal.add(*output)
         self.journal.check_complete("the end of the handler")
+        if self.watcher is not None:
+            self.watcher.on_output(task)
         if self.runs_steps:
-            if self.loop.unawaited:
-                log_unawaited(self.loop)
             self.loop.log_unseen_failures()
-            self.loop.has_handler_ended = True
-            if self.loop.tasks:
-                warn_of_dropped_tasks(self.loop, task)
-            if self.signals.has_received or self.journal.notifications:
-                warn_of_unread_signals(self)
-            if self.journal.arguments is not None:
-                send_argument_report(self)
-                warn_of_changed_arguments(self.start.name, self.journal.arguments)
         if self.run.next_declaration is not None:
             self.steps.stop_all()  # the next run can't adopt or cancel them
         queue_attempt_history(self)
@@ -901,7 +886,7 @@ class HandlerAttempt:
         self.timers.completions.clear()
         self.on_idle.clear()
         loop.release(self._task)
-        self._task = self.defaults = None
+        self._task = self.defaults = self.watcher = None
         for error in (self.fault, self.journal.mismatch):
             if error is not None:
                 drop_tracebacks(error)

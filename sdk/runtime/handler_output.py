@@ -3,7 +3,6 @@
 import asyncio
 from typing import TYPE_CHECKING
 
-from perdure.sdk.detectors.awaited import warn_of_unawaited
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.attempt_reports import send_handler_report
@@ -34,7 +33,8 @@ def make_output(
             return attempt.loop.refusal  # a library has turned the error into a cancellation
     elif (error := task.exception()) is None:
         attempt.steps.check_awaited(attempt.completions_before)
-        warn_of_unawaited(attempt.loop, is_replay=not attempt.runs_steps)
+        if attempt.watcher is not None:
+            attempt.watcher.on_return()
         result = task.result()
     elif isinstance(error, TerminalError):
         result, location = attempt.payloads.encode_error(error), find_raising_line(error)

@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast
 
 from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
-from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime import finalizers
 from perdure.sdk.runtime.asyncio_internals import (
@@ -262,8 +261,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
     on_file_read: Callable[[str], None] | None = None  # reports reads instead of rejecting them
     sagas: "SagaScopes | None" = None  # created by the first saga
     thread_task: DurableTask[Any] | None = None  # the task whose thread has paused the loop
-    has_handler_ended = False  # stays false after a suspension, and in a replay that only checks
-    turn_observer: TurnObserver | None = None  # see ``lost_changes``
+    on_generator_closed: Callable[[DurableTask[Any]], None] | None = None  # see ``close_generator``
+    turn_observer: TurnObserver | None = None
     is_hidden_from_finalizers = True  # see ``finalizers``
     waits = 0  # how often all tasks have been waiting, even in a replay
     _lull: object = None  # see ``identify_lull``
@@ -281,7 +280,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self.is_held = False  # recorded output must be sent before the handler continues
         self.tasks: dict[int, DurableTask[Any]] = {}
         self.unseen_failures: list[DurableFuture[Any]] = []  # failures that nothing was awaiting
-        self.unawaited: dict[int, Any] = {}  # keyed by future number; see ``awaited``
+        self.unawaited: dict[int, Any] = {}  # keyed by future number; see ``unawaited``
         self.refusal: OutsideStep | None = None
         self._interrupted: list[DurableTask[Any]] = []
         self._replaced: list[tuple[Any, Any, Any, bool]] = []  # what ``with`` restores
@@ -480,7 +479,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         """Schedules the cleanup of an async generator that is being garbage collected.
 
         If the attempt has ended, the cleanup runs immediately, because nothing else will drive the
-        loop.
+        loop. ``on_generator_closed`` is called with the task that has run the cleanup.
         """
         if self.attempt is not None and not self.is_running():
             # The collector may have interrupted code that is numbering or iterating over the tasks.
@@ -577,7 +576,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if self.sagas is not None:
             self.sagas.tree.add_task(task, creator)
         self.tasks[task._number] = task
-        # Bypass ``WatchedTask.add_done_callback``, which would count as awaiting the task.
+        # Bypass ``AwaitTracker.add_done_callback``, which would count as awaiting the task.
         asyncio.Task.add_done_callback(task, forget_task)
         return task
 
@@ -695,8 +694,8 @@ def forget_task(task: Any) -> None:
     loop.tasks.pop(task._number, None)
     if loop.sagas is not None:
         loop.sagas.end_task(task)
-    if loop.has_handler_ended and task.closes_generator:
-        _check_cleanup(error_of(task))
+    if task.closes_generator and loop.on_generator_closed is not None:
+        loop.on_generator_closed(task)
 
 
 def interrupt(waiter: Any) -> None:
@@ -722,16 +721,6 @@ def mark_shielded(future: object) -> None:
             if isinstance(each, DurableFuture | DurableTask):
                 each.is_shielded = True
             pending += [waiter_of(each), *children_of(each)]
-
-
-def _check_cleanup(error: BaseException | None) -> None:
-    """Warns if the end of the handler has interrupted the cleanup of an async generator."""
-    if isinstance(error, AttemptOver) and (location := find_raising_line(error)):
-        warn_of_mistake(
-            "dropped-cleanup",
-            f"the generator's cleanup at {location} will never finish, because the handler has "
-            "ended. Iterate inside `async with contextlib.aclosing(...)`, which waits for it",
-        )
 
 
 async def _wait_for(future: "asyncio.Future[T]") -> T:

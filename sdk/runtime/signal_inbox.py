@@ -3,24 +3,14 @@
 Each signal goes to the oldest unfinished future of its name. Recorded journals depend on this.
 """
 
-import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-from perdure.sdk import strict_mode
-from perdure.sdk.detectors.abandoned_waits import (
-    IdleWait,
-    find_idle_wait,
-    report_unread,
-    warn_of_abandoned,
-)
 from perdure.sdk.protocol.notifications import Notification, Read
 from perdure.sdk.runtime.loop import DurableFuture
-
-if TYPE_CHECKING:
-    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.watcher import Watcher
 
 
 class SignalInbox(msgspec.Struct):
@@ -29,11 +19,8 @@ class SignalInbox(msgspec.Struct):
     waiting: dict[int | str, deque[DurableFuture[Any]]] = {}
     _early: dict[int | str, deque[Notification]] = {}  # they arrived before their futures existed
     consumed: dict[str, int] = {}  # how many signals of each name have been given to a future
-    contested: set[int | str] = set()  # a wait has begun behind another one, or an unread signal
-    _unread: dict[int | str, deque[IdleWait]] = {}  # they were idle when their signals arrived
     has_received: bool = False
-    _warned: set[int | str] = set()
-    _reported: set[int | str] = set()
+    watcher: Watcher | None = None
 
     @property
     def awaited(self) -> list[int | str]:
@@ -45,16 +32,9 @@ class SignalInbox(msgspec.Struct):
         ]
 
     @property
-    def unread(self) -> list[int | str]:
-        """The signals that no future has taken, or whose future the handler has never looked at.
-
-        Those that ``report_abandoned`` has reported are left out.
-        """
-        names = [name for name, notifications in self._early.items() if notifications]
-        names += [
-            name for name, waits in self._unread.items() if any(each.is_lost for each in waits)
-        ]
-        return [name for name in names if name not in self._reported]
+    def unclaimed(self) -> list[int | str]:
+        """The signals that have arrived, but that no future has taken."""
+        return [name for name, notifications in self._early.items() if notifications]
 
     def expect(self, future: DurableFuture[Any], read: Read) -> None:
         """Registers ``future`` to receive the next signal that matches ``future.signal``.
@@ -67,52 +47,34 @@ class SignalInbox(msgspec.Struct):
         if early := self._early.get(name):
             self._settle(future, early.popleft())
             return
-        futures = self.waiting.setdefault(name, deque())
-        if futures or name in self._unread:
-            self.contested.add(name)
-        futures.append(future)
+        self.waiting.setdefault(name, deque()).append(future)
+        if self.watcher is not None and isinstance(name, str):
+            self.watcher.on_signal_wait(name)
 
     def deliver(self, name: int | str, notification: Notification) -> None:
         """Resolves the oldest future that waits for a signal, or buffers the signal."""
         self.has_received = True
         futures = self.waiting.get(name)
-        while futures:
-            future = futures.popleft()
-            if not future.done():
-                if isinstance(name, str) and (idle := find_idle_wait(future)):
-                    idle.track_reading()
-                    self._unread.setdefault(name, deque()).append(idle)
-                self._settle(future, notification)
-                return
-        self._early.setdefault(name, deque()).append(notification)
+        while futures and futures[0].done():
+            futures.popleft()
+        if not futures:
+            self._early.setdefault(name, deque()).append(notification)
+            return
+        if self.watcher is not None and isinstance(name, str):
+            self.watcher.on_signal(name)
+        self._settle(futures.popleft(), notification)
 
-    def report_abandoned(self, attempt: "HandlerAttempt", main: "asyncio.Task[Any]") -> None:
-        """Reports waits that keep a signal from a later wait, once for each name.
-
-        Call this while all tasks are waiting. Only the oldest and the newest wait are compared, so
-        that the cost doesn't grow with a long loop or a large ``gather``.
-        """
-        for name in [*self.contested]:
-            futures, unread = self.waiting[name], self._unread.get(name, deque())
-            for end in (0, -1):
-                while futures and futures[end].done():
-                    del futures[end]
-            while unread and unread[0].is_read:
-                unread.popleft()
-            if not futures or name in self._reported:
-                self.contested.remove(name)
-            elif unread and unread[0].holder.done() and unread[0].is_blocking(futures[-1], main):
-                self._reported.add(name)
-                report_unread(attempt, unread[0], futures[-1])
-            elif strict_mode.is_enabled and name not in self._warned:
-                idle = find_idle_wait(futures[0])
-                if idle and idle.has_lost_race and idle.is_blocking(futures[-1], main):
-                    self._warned.add(name)
-                    warn_of_abandoned(idle, futures[-1])
+    def trim(self, name: int | str) -> deque[DurableFuture[Any]]:
+        """Returns a signal's queue, after dropping the finished futures at both of its ends."""
+        futures = self.waiting[name]
+        for end in (0, -1):
+            while futures and futures[end].done():
+                del futures[end]
+        return futures
 
     def release(self) -> None:
-        """Drops the futures, which form reference cycles with the attempt."""
-        self.waiting, self._unread = {}, {}
+        """Drops the futures and the watcher, which form reference cycles with the attempt."""
+        self.waiting, self.watcher = {}, None
 
     def _settle(self, future: DurableFuture[Any], notification: Notification) -> None:
         assert future.read is not None

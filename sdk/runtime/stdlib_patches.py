@@ -1,4 +1,4 @@
-"""Every permanent change that the SDK makes to the standard library.
+"""The permanent changes that the runtime makes to the standard library.
 
 Nothing is patched until a handler or step runs, so a process that only sends calls is unaffected.
 Each patch keeps the original behaviour outside handlers and steps. docs/python/execution.md lists
@@ -14,9 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache, wraps
 from typing import Any
 
-from perdure.sdk.detectors.shared_primitives import check_wait, note_creation
 from perdure.sdk.runtime import logs
-from perdure.sdk.runtime.asyncio_internals import observe_primitives
 from perdure.sdk.runtime.log_output import wrap_call_handlers, wrap_emit
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop
 
@@ -41,7 +39,6 @@ def _install_once(captures_logs: bool) -> None:
     patches = [
         _patch_as_completed,
         _patch_iscoroutine,
-        _patch_primitives,
         _patch_thread_start,
         _patch_submit,
         _patch_logger_filter,
@@ -92,10 +89,6 @@ def _patch_iscoroutine() -> None:
         AsyncioCoroutine if kind is Coroutine else kind for kind in names["_COROUTINE_TYPES"]
     )
     Coroutine.register(DurableFuture)
-
-
-def _patch_primitives() -> None:
-    observe_primitives(note_creation, check_wait)
 
 
 def _patch_task_group() -> None:

@@ -18,6 +18,7 @@ from perdure.sdk.runtime.logs import FAILURE_LINES_VARIABLE
 from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.runtime.slots import Slots
 from perdure.sdk.serialization.payloads import PayloadCodec
+from perdure.sdk.serving.attempts import create_attempt
 from perdure.sdk.serving.flask_context import watch_flask_context
 from perdure.sdk.serving.identity import RequestVerifier
 from perdure.sdk.serving.loaded_code import find_origin, remember_sources
@@ -128,7 +129,7 @@ class BaseApp:
         ``output``.
         """
         main: Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]] = partial(handler.run)
-        attempt = HandlerAttempt(main, version, output, clock, self.payloads, self.live_steps)
+        attempt = create_attempt(main, version, output, clock, self.payloads, self.live_steps)
         attempt.context = self.context.copy()
         slots = attempt.slots = self.handler_slots.get(f"{handler.service_name}/{handler.name}")
         if slots is not None:

@@ -112,13 +112,11 @@ class StepCall:
             raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
         check_size(content, "its result")
         if strict_mode.is_enabled:
-            from perdure.sdk.detectors.lost_details import (
-                warn_of_lost_details,  # unused in production
-            )
+            from perdure.sdk.detectors import lost_details  # unused in production
 
             # A process uses copies of its own, which can't be inspected here.
             called = None if self.runner is Runner.PROCESS else self.function
-            warn_of_lost_details(self.step.name, self._bound, called, value, returned)
+            lost_details.warn_of_lost_details(self.step.name, self._bound, called, value, returned)
         return content, returned
 
 

@@ -38,13 +38,20 @@ CYCLES = [
         "sdk.client",
         "async_client bulk_sends erasure inspection schedules selection signals started",
     ),
+    # An attempt, its event loop, its steps and its sagas call each other. Add no module.
+    (
+        "sdk.runtime",
+        "attempt_reports change_guards failures guard_places handler_attempt handler_output "
+        "live_steps loop payloads retry_delays retry_permits sagas.abandoned_sagas "
+        "sagas.cancelled_faults sagas.group_faults sagas.saga_reports sagas.saga_scopes "
+        "sagas.scopes signal_inbox step_reporter step_table threads timers unfinished_calls "
+        "waiting",
+    ),
     # A step adds itself to the registry, through which supervisors and tests list and stop it.
     ("sdk.steps", "running step_execution"),
     # An adapter reports statements to the guard, which asks the adapter about its transaction.
     ("sdk.steps.once", "database guard"),
 ]
-# An attempt, its event loop and its steps call each other. Any module in their package may join.
-ATTEMPT_MODULE = "sdk.runtime.handler_attempt"
 
 
 def test_root_package_links_to_every_package() -> None:
@@ -87,12 +94,7 @@ def test_packages_are_imported_by_their_full_name() -> None:
 
 
 def test_import_cycles_are_exactly_those_listed() -> None:
-    cycles = _find_cycles(_read_import_graph())
-    (attempt_cycle,) = (cycle for cycle in cycles if ATTEMPT_MODULE in cycle)
-    assert not [
-        name for name in attempt_cycle if not name.startswith(("sdk.runtime.", "sdk.detectors."))
-    ]
-    assert cycles - {attempt_cycle} == {
+    assert _find_cycles(_read_import_graph()) == {
         frozenset(f"{package}.{name}" for name in names.split()) for package, names in CYCLES
     }
 

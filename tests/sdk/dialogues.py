@@ -14,7 +14,7 @@ from perdure import Object, awakeable, handler, now, signal, state
 from perdure.core.clock import SystemClock
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.attempts import create_attempt
 
 FOLDER = Path(__file__).parent / "dialogues"
 VERSIONS = (5, 6, 7)
@@ -98,7 +98,7 @@ def run(version: int, piece: int = 1 << 20) -> str:
     """Returns the dialogue as text. The server's bytes arrive in pieces of this size."""
     log = _Log()
     called = Basket.handlers["add"]
-    attempt = HandlerAttempt(called.run, version, log, _Clock())
+    attempt = create_attempt(called.run, version, log, _Clock())
     for kind, message in _SCRIPT:
         log.lines.append(f"server: {kind.name} {_show(message)}")
         data = encode_frame(kind, message.SerializeToString())

@@ -12,6 +12,7 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.threads import are_computing
+from perdure.sdk.serving.attempts import create_attempt
 from perdure.sdk.steps.current_step import executing
 
 Main = Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]]
@@ -192,7 +193,7 @@ class SimulatedServer:
         self._in_order.clear()
         self._is_over = self._is_input_closed = False
         self._reader = FrameReader(1 << 30)
-        self.attempt = HandlerAttempt(
+        self.attempt = create_attempt(
             self.main,
             self.version,
             self,

@@ -5,7 +5,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, encode_frame, is_command
 from perdure.proto.frames import MessageType as T
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.attempts import create_attempt
 
 INPUT = (T.INPUT_COMMAND, wire.value(14, b"null"))
 TICK = (T.SIGNAL_NOTIFICATION, wire.text(3, "tick") + wire.value(5, b"1"))
@@ -22,7 +22,7 @@ class Frames(list):
 def attempt(main, journal, **fields):
     start = pb.StartMessage(known_entries=len(journal), **fields).SerializeToString()
     sent = Frames()
-    running = HandlerAttempt(main, 7, sent, SystemClock())
+    running = create_attempt(main, 7, sent, SystemClock())
     running.feed(b"".join(encode_frame(*entry) for entry in [(T.START, start), *journal]))
     running.drain()
     return sent, running.history

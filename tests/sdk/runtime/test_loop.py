@@ -6,8 +6,8 @@ from perdure.core.clock import SystemClock
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol.output import ClosedOutput
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableTask
+from perdure.sdk.serving.attempts import create_attempt
 
 _START = encode_frame(MessageType.START, pb.StartMessage(known_entries=1).SerializeToString())
 _INPUT = encode_frame(MessageType.INPUT_COMMAND, b"")
@@ -26,7 +26,7 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
     async def serve():
         task = asyncio.current_task()
-        attempt = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
+        attempt = create_attempt(handler, 7, ClosedOutput(), SystemClock())
         attempt.feed(_START + _INPUT)
         attempt.stop()
         assert asyncio.current_task() is task
@@ -36,7 +36,7 @@ def test_attempt_can_start_and_stop_inside_a_task():
 
 
 def _start(handler):
-    attempt = HandlerAttempt(handler, 7, ClosedOutput(), SystemClock())
+    attempt = create_attempt(handler, 7, ClosedOutput(), SystemClock())
     attempt.feed(_START + _INPUT)
     return attempt
 

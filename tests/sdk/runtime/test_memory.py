@@ -21,6 +21,7 @@ from perdure.sdk.api.middleware import around_handlers, around_steps
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
 from perdure.sdk.runtime.threads import wait
+from perdure.sdk.serving.attempts import create_attempt
 from perdure.sdk.serving.endpoint import INVOCATION_TYPE, Endpoint
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
@@ -40,7 +41,7 @@ async def _return(attempt: HandlerAttempt) -> bytes:
 
 
 def test_completed_invocations_leave_no_cycles() -> None:
-    attempt = HandlerAttempt(_return, 7, _Output(), SystemClock())
+    attempt = create_attempt(_return, 7, _Output(), SystemClock())
     start = wire.data(1, b"id") + wire.number(3, 1)
     gc.disable()
     try:

@@ -16,13 +16,14 @@ from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import pacing
 from perdure.sdk.runtime.handler_attempt import THREAD_WAIT_MS, HandlerAttempt
 from perdure.sdk.runtime.trials import run_trial
+from perdure.sdk.serving.attempts import create_attempt
 
 CANCEL = encode_frame(T.SIGNAL_NOTIFICATION, wire.number(2, 1) + wire.data(4, b""))
 
 
 def start(main, journal, clock):
     sent = Frames()
-    attempt = HandlerAttempt(main, 7, sent, clock)
+    attempt = create_attempt(main, 7, sent, clock)
     attempt.pacing = pacing.Pacing(clock)
     message = pb.StartMessage(known_entries=len(journal)).SerializeToString()
     attempt.feed(b"".join(encode_frame(*entry) for entry in [(T.START, message), *journal]))

@@ -209,7 +209,7 @@ async def hang() -> None:
 )
 def test_stored_result_is_only_logged(start, message, caplog, monkeypatch):
     monkeypatch.setattr(
-        "perdure.sdk.detectors.awaited.UNAWAITED_WAIT_MS", None
+        "perdure.sdk.runtime.unawaited.UNAWAITED_WAIT_MS", None
     )  # waiting would fail
 
     @make

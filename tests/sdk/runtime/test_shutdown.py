@@ -14,7 +14,7 @@ from perdure.core.clock import SystemClock
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import shutdown
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.attempts import create_attempt
 
 
 @pytest.fixture(params=shutdown.STOP_SIGNALS)
@@ -51,7 +51,7 @@ def test_failure_just_before_the_signal_is_not_recorded(number, options):
 
     async def attempt():
         sink = Sink()
-        handler_attempt = HandlerAttempt(publish.run, 7, sink, SystemClock())
+        handler_attempt = create_attempt(publish.run, 7, sink, SystemClock())
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         frames = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
         asyncio.get_running_loop().call_soon(handler_attempt.feed, frames)

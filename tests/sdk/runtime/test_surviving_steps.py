@@ -12,7 +12,7 @@ from perdure.core.clock import SystemClock
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
-from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.serving.attempts import create_attempt
 
 
 class FixedClock(SystemClock):
@@ -26,7 +26,7 @@ class FixedClock(SystemClock):
 async def _attempt(handler: Handler[..., Any], moment_ms: int, surviving: dict[Any, Any]) -> bytes:
     """Runs an attempt until its second result, and loses it."""
     sink = Sink()
-    attempt = HandlerAttempt(handler.run, 7, sink, FixedClock(moment_ms), live_steps=surviving)
+    attempt = create_attempt(handler.run, 7, sink, FixedClock(moment_ms), live_steps=surviving)
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
     recorded = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
     loop = asyncio.get_running_loop()
@@ -108,7 +108,7 @@ def test_step_that_outlives_its_handler_can_be_stopped_until_it_ends(is_killed: 
 
     async def run() -> None:
         registry = dict[Any, Any]()
-        attempt = HandlerAttempt(main.run, 7, Sink(), SystemClock(), live_steps=registry)
+        attempt = create_attempt(main.run, 7, Sink(), SystemClock(), live_steps=registry)
         start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
         entries = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
         loop = asyncio.get_running_loop()

@@ -13,6 +13,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, MessageType, encode_frame
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
+from perdure.sdk.serving.attempts import create_attempt
 
 remote = Service("Remote", elsewhere=True)
 _ANY, _ALL = pb.FIRST_COMPLETED, pb.ALL_SUCCEEDED_OR_FIRST_FAILED
@@ -43,7 +44,7 @@ def begin(main: Callable[[], Coroutine[Any, Any, None]], version: int = 7) -> tu
         await main()
         return b""
 
-    attempt = HandlerAttempt(run, version, sent, SystemClock())
+    attempt = create_attempt(run, version, sent, SystemClock())
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
     attempt.feed(encode_frame(MessageType.START, start))
     attempt.feed(encode_frame(MessageType.INPUT_COMMAND, wire.value(14, b"")))
