@@ -13,7 +13,7 @@ import re
 import sys
 import warnings
 from contextlib import ContextDecorator
-from traceback import walk_tb
+from traceback import format_exception, walk_tb
 from types import TracebackType
 from typing import get_args
 
@@ -129,7 +129,9 @@ class _Isolation(ContextDecorator):
         *_, (raiser, _) = walk_tb(trace)
         if isinstance(error, Warning) and raiser.f_code is issue_warning.__code__:
             return False
-        _log.debug("skipped a check for likely mistakes", exc_info=error)
+        if _log.isEnabledFor(logging.DEBUG):
+            # With ``exc_info``, a stored record would keep the handler's variables alive.
+            _log.debug("skipped a check for likely mistakes\n%s", "".join(format_exception(error)))
         return True
 
 

@@ -12,7 +12,7 @@ from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.promises import PromiseField
 from perdure.sdk.api.states import StateField
 from perdure.sdk.api.steps import Step
-from perdure.sdk.mistakes import issue_warning, log_warning
+from perdure.sdk.mistakes import isolating_check, issue_warning, log_warning
 from perdure.sdk.source_location import describe_function, find_user_code
 
 if TYPE_CHECKING:
@@ -101,6 +101,7 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
     _warn_of_twins(f"{owner}: two handlers are named", handlers)
 
 
+@isolating_check()
 def _check_init(kind: type[Any]) -> None:
     """Warns about an ``__init__`` that doesn't pass the key on to the base class.
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from perdure.sdk.mistakes import log_warning
+from perdure.sdk.mistakes import isolating_check, log_warning
 
 MEMBERSHIPS = "perdure.pool"
 LIMITS = "perdure.limits"
@@ -91,6 +91,7 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
     return {**found, LIMITS: msgspec.json.encode(limits).decode()} if limits else found
 
 
+@isolating_check()
 def warn_of_unused(options: Iterable[str | Pool | Sequence[str | Pool]]) -> None:
     """Logs each pool whose limits have no effect, given the ``pools`` options of all handlers.
 

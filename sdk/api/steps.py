@@ -29,7 +29,7 @@ from perdure.sdk.detectors.except_clauses import find_callers
 from perdure.sdk.errors import (
     TerminalError,
 )
-from perdure.sdk.mistakes import issue_warning, warn_of_mistake
+from perdure.sdk.mistakes import isolating_check, issue_warning, warn_of_mistake
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
@@ -363,6 +363,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
     return Step(function, settings)
 
 
+@isolating_check()
 def _warn_of_generator(function: Callable[..., Any]) -> None:
     flags = getattr(getattr(function, "__code__", None), "co_flags", None)
     if isinstance(flags, int) and flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):

@@ -118,7 +118,7 @@ def warn_of_unawaited(loop: DurableLoop) -> None:
         if result.cancelled() or has_unseen_error(result):  # the loop logs its failure
             continue
         name: WarningName = "dropped-task" if isinstance(result, WatchedTask) else "missing-await"
-        issue_warning(name, text, stacklevel=2)
+        issue_warning(name, text, stacklevel=1)
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:

@@ -28,7 +28,7 @@ def find_callers() -> tuple[Line, ...]:
     """Returns the lines of user code that the handler's current task is executing."""
     lines = []
     with isolating_check():
-        for frame, line in walk_stack(sys._getframe()):
+        for frame, line in walk_stack(sys._getframe(1)):
             if frame.f_code is DurableLoop.run_until_idle.__code__:
                 break
             if is_users(frame.f_code.co_filename):

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from perdure.sdk.import_advice import NO_CONTEXT
-from perdure.sdk.mistakes import log_warning
+from perdure.sdk.mistakes import isolating_check, log_warning
 from perdure.sdk.serialization.hints import UndefinedType
 from perdure.sdk.source_location import describe_function
 
@@ -13,6 +13,7 @@ _CONTEXT_NAMES = ("ctx", "_ctx", "context", "self")
 _DEFINE_FIRST = "Define or import it above this function, and outside `if TYPE_CHECKING:`"
 
 
+@isolating_check()
 def warn_of_context(function: Callable[..., Any], parameter: inspect.Parameter) -> None:
     """Logs a warning if a handler's first parameter appears to expect a context object.
 
