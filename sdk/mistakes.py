@@ -30,14 +30,12 @@ ignored_by_worker = frozenset[str]()
 """In a step's process, the result of the worker's ``find_ignored``."""
 
 
-def warn_of_mistake(name: WarningName, text: str = "", *, invocation: str = "") -> None:
+def warn_of_mistake(name: WarningName, text: str, *, invocation: str = "") -> None:
     """Logs a warning once, however many invocations repeat the mistake.
 
     The pytest plugin adds it to the warnings summary. Pass ``invocation`` if the reader needs an
     example to look up.
     """
-    if not text:  # some of the AI adapters don't name their warnings yet
-        name, text = "agent-in-step", name
     if text in reported or len(reported) >= _REPORTED_MAX:
         return
     if not is_ignored(name, text, MISTAKE_FORMAT % text):
