@@ -24,7 +24,7 @@ from perdure import (
 )
 from perdure.node.workers.workers import Workers
 from perdure.sdk.api.middleware import around_steps
-from perdure.sdk.protocol import journal
+from perdure.sdk.protocol import start_message
 from perdure.sdk.runtime import slots
 from perdure.sdk.steps.start_guard import StartGuard
 from perdure.testing import Stuck
@@ -270,9 +270,11 @@ def test_explicit_rerun_repeats_the_step(durable):
 
 
 def test_invocation_pauses_until_the_server_supports_the_option(durable, monkeypatch):
-    read = journal.read_capabilities
+    read = start_message.read_capabilities
     with monkeypatch.context() as patch:
-        patch.setattr(journal, "read_capabilities", lambda fields: read(fields.keys() - {1050}))
+        patch.setattr(
+            start_message, "read_capabilities", lambda fields: read(fields.keys() - {1050})
+        )
         run = durable.client.send(publish, [])
     assert [each.id for each in durable.client.list(status="paused")] == [run.id]
     assert not attempts

@@ -9,7 +9,7 @@ import pytest
 from perdure import Retry, RetryLater, Service, TerminalError, current_step, step, sync
 from perdure.node.workers.workers import Workers
 from perdure.proto.step_reports import StepReport
-from perdure.sdk.protocol import journal
+from perdure.sdk.protocol import start_message
 from perdure.sdk.runtime import step_reporter
 from perdure.testing import Durable
 
@@ -89,9 +89,11 @@ def test_concurrent_steps_have_their_own_counts(durable: Durable) -> None:
 def test_count_is_exact_for_a_single_step_if_the_server_does_not_store_it(
     durable: Durable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start, read = journal.Start, journal.read_capabilities
-    monkeypatch.setattr(journal, "Start", lambda **kw: start(**kw | {"attempts_report": None}))
-    monkeypatch.setattr(journal, "read_capabilities", lambda fields: read({*fields} - {1032}))
+    start, read = start_message.Start, start_message.read_capabilities
+    monkeypatch.setattr(
+        start_message, "Start", lambda **kw: start(**kw | {"attempts_report": None})
+    )
+    monkeypatch.setattr(start_message, "read_capabilities", lambda fields: read({*fields} - {1032}))
     assert durable.run(in_sequence).result is None
     assert attempts == {"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5]}
 

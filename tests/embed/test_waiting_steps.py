@@ -17,7 +17,7 @@ from perdure import (
     signal,
     step,
 )
-from perdure.sdk.protocol import journal
+from perdure.sdk.protocol import start_message
 from perdure.testing import Stuck
 
 bank = Service("WaitingBank", elsewhere=True)
@@ -107,8 +107,10 @@ def test_timeout_fires_during_a_backoff(durable, delay, replay):
 
 
 def test_step_waits_in_the_worker_if_the_server_cannot_wake_the_handler(durable, monkeypatch):
-    read = journal.read_capabilities
-    monkeypatch.setattr(journal, "read_capabilities", lambda fields: read(fields.keys() - {1039}))
+    read = start_message.read_capabilities
+    monkeypatch.setattr(
+        start_message, "read_capabilities", lambda fields: read(fields.keys() - {1039})
+    )
     started_at = durable.now
     assert durable.run(with_timeout, 3600).result == "timed out"
     assert (durable.now - started_at).total_seconds() < 30
