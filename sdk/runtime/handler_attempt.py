@@ -724,7 +724,7 @@ class HandlerAttempt:
                     return
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits before reaching it")
-        if self.watcher is not None:
+        if (self.signals.waiting or self.journal.arguments) and self.watcher and self.runs_steps:
             self.watcher.on_waiting(self._task)
 
     def _yield_replay(self, pacing: Pacing) -> None:
@@ -802,10 +802,11 @@ class HandlerAttempt:
             return
         self.journal.add(*output)
         self.journal.check_complete("the end of the handler")
-        if self.watcher is not None:
-            self.watcher.on_output(task)
         if self.runs_steps:
-            self.loop.log_unseen_failures()
+            if self.watcher is not None:
+                self.watcher.on_output(task)
+            if self.loop.unseen_failures:
+                self.loop.log_unseen_failures()
         if self.run.next_declaration is not None:
             self.steps.stop_all()  # the next run can't adopt or cancel them
         queue_attempt_history(self)

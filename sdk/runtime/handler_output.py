@@ -33,8 +33,8 @@ def make_output(
             return attempt.loop.refusal  # a library has turned the error into a cancellation
     elif (error := task.exception()) is None:
         attempt.steps.check_awaited(attempt.completions_before)
-        if attempt.watcher is not None:
-            attempt.watcher.on_return()
+        if attempt.loop.unawaited and attempt.watcher is not None and attempt.runs_steps:
+            attempt.watcher.on_unawaited()
         result = task.result()
     elif isinstance(error, TerminalError):
         result, location = attempt.payloads.encode_error(error), find_raising_line(error)

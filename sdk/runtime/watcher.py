@@ -7,11 +7,15 @@ from typing import Protocol
 class Watcher(Protocol):
     """Callbacks for looking at an attempt. They run on the handler's event loop.
 
-    ``main`` is the handler's own task.
+    ``main`` is the handler's own task. A replay that only checks the code reports only signals.
     """
 
     def on_waiting(self, main: "asyncio.Task[bytes]") -> None:
-        """Called when all tasks are waiting, and every notification has been delivered."""
+        """Called when all tasks are waiting, and every notification has been delivered.
+
+        To keep other turns cheap, this happens only once the handler has waited for a signal, or
+        the journal has compared arguments.
+        """
 
     def on_signal_wait(self, name: str) -> None:
         """Called when a future has joined the queue for a signal."""
@@ -19,8 +23,8 @@ class Watcher(Protocol):
     def on_signal(self, name: str) -> None:
         """Called just before a signal resolves the first future in its queue."""
 
-    def on_return(self) -> None:
-        """Called when the handler has returned, before its output is recorded."""
+    def on_unawaited(self) -> None:
+        """Called before the output is recorded, if the handler leaves ``unawaited`` futures."""
 
     def on_output(self, main: "asyncio.Task[bytes]") -> None:
         """Called when the handler's result or terminal error has been recorded."""
