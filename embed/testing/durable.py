@@ -212,8 +212,7 @@ class Durable(EngineDriver):
             step: The step, handler or resource to replace. ``Bank.charge`` replaces a method for
                 all instances, and ``bank.charge`` only for that instance or object key.
             result: The value to return, or a function that computes it from the arguments. For a
-                resource, it is always the value itself. A synchronous function for a synchronous
-                step runs in a thread, like the step. Defaults to None.
+                resource, it is always the value itself. Defaults to None.
             fails: Exceptions that the first attempts raise, one each. Empty by default.
             lost: The number of further attempts that take effect but then raise
                 ``ConnectionError``, as if the response had been lost. Defaults to 0.
@@ -246,7 +245,7 @@ class Durable(EngineDriver):
 
         Use it to test code that needs a client. After each request, handlers run until they block.
         The virtual clock skips ahead while the client waits for a result. Synchronous steps and
-        their stubs can use this client too, and async steps can use ``durable_async.client``.
+        stubs can use this client too, and async steps can use ``durable_async.client``.
         """
         return SyncClient(client=FixtureClient(self, run_here), runner=InlineRunner())
 

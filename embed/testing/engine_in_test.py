@@ -73,8 +73,10 @@ class EngineInTest:
     def __init__(self, is_working: Callable[[], bool]) -> None:
         self.clock = VirtualClock()
         self.step_requests = requests = StepRequests()
-        self.loop = VirtualLoop(
-            self.clock, lambda: requests.has_busy_step() or is_working(), self._on_idle
+        self.loop: VirtualLoop = VirtualLoop(
+            self.clock,
+            lambda: requests.has_busy_step(self.loop.stubs.idle_steps) or is_working(),
+            self._on_idle,
         )
         self.is_open = False
         self.has_schedules = False
@@ -193,6 +195,16 @@ class EngineInTest:
         self._quiet = self.loop.create_future()
         await self._quiet
 
+    def settle_for_stub(self, request: "asyncio.Future[Any]") -> None:
+        """Skips time until a stub's request is answered, and then resumes the test's own wait."""
+        outer = self._is_done, self._until_ms, self._jumps, self._quiet
+        settling = self.loop.create_task(self.settle(request.done, None))
+        try:
+            self.loop.stubs.run_until(settling)
+        finally:
+            self._is_done, self._until_ms, self._jumps, self._quiet = outer
+        settling.result()
+
     async def pause(self, seconds: float) -> None:
         """Waits out a step's retry delay in virtual time.
 
@@ -307,6 +319,8 @@ class EngineInTest:
         event, or ``settle`` returns if there is none. Returns False if there was nothing to do.
         ``next_timer_s`` is the delay until the event loop's next timer.
         """
+        if self.loop.stubs.start_next():
+            return True
         if self._delayed:
             self._delayed.pop(self._dice.randrange(len(self._delayed)))()
             return True

@@ -13,6 +13,7 @@ from typing import Any
 
 from perdure.embed.embedded_node import URL
 from perdure.embed.testing.engine_driver import EngineDriver
+from perdure.embed.testing.errors import Stuck
 from perdure.embed.testing.step_requests import find_calling_step
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.loop_pools import check_outside_handler
@@ -79,7 +80,10 @@ class FixtureClient(Client):
         check_outside_handler("a client")
         if self._is_called_back():
             step = find_calling_step() if wait_s != 0 else None
-            return await self._hand_over(partial(self._serve, send, step, may_repeat))
+            request = partial(self._serve, send, step, may_repeat)
+            if self._is_called_by_stub():
+                return self._serve_stub(request, skips_time=wait_s != 0)
+            return await self._hand_over(request)
         response: WholeResponse = await self._run(
             partial(self._driver._request, send, skips_time=wait_s != 0)
         )
@@ -87,6 +91,30 @@ class FixtureClient(Client):
 
     def _is_called_back(self) -> bool:
         return self._driver._is_called_back
+
+    def _is_called_by_stub(self) -> bool:
+        loop = self._driver._engine.loop
+        return asyncio._get_running_loop() is loop and loop.stubs.is_caller
+
+    def _serve_stub(self, request: Callable[[], _Request], *, skips_time: bool) -> WholeResponse:
+        """Runs the engine from inside a synchronous stub, until its request is answered."""
+        engine = self._driver._engine
+        response = engine.loop.create_task(request())
+        try:
+            if skips_time:
+                engine.settle_for_stub(response)
+            else:
+                engine.loop.stubs.run_until(response)
+        except Stuck as error:
+            refuse(str(error))
+        finally:
+            is_answered = not response.cancel()
+        if not is_answered:
+            refuse(
+                "a stub is waiting for a result that the handlers can't produce without the test. "
+                f"Use `send` in the stub instead. {engine.describe_waits()}".strip()
+            )
+        return response.result()
 
     async def _hand_over(self, request: Callable[[], _Request]) -> WholeResponse:
         """Runs a request on the engine's loop, and waits for the response."""

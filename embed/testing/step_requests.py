@@ -1,7 +1,7 @@
 """Serves the requests that steps make with a client while the test is running the engine."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
 from perdure.sdk.errors import Unreachable
@@ -41,7 +41,7 @@ class StepRequests:
         for request in self._steps:
             request.cancel()
 
-    def has_busy_step(self) -> bool:
+    def has_busy_step(self, idle_stubs: Collection[StepAttempt | None]) -> bool:
         """Returns whether a step is running without waiting for a response."""
         # Cancellation wakes a coroutine, but not a thread.
         idle = [
@@ -49,6 +49,7 @@ class StepRequests:
             for step in self._steps.values()
             if step is not None and (step.has_begun_in_thread or not step._should_stop)
         ]
+        idle += filter(None, idle_stubs)
         return any(each._attempt not in idle for each in [*executing])
 
 

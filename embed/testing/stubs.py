@@ -4,6 +4,7 @@ Stubbing swaps the function inside the declared step or handler. A stub therefor
 existing references, such as bound methods and copies made by the ``using`` method.
 """
 
+import asyncio
 import inspect
 from collections.abc import Callable, Iterable
 from functools import partial, update_wrapper, wraps
@@ -11,7 +12,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from perdure.embed.testing.django_tasks import find_replaceable_task
-from perdure.embed.testing.stub_threads import call_in_thread
+from perdure.embed.testing.virtual_time import VirtualLoop
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.resources import Resource, SyncResource
 from perdure.sdk.api.steps import Step
@@ -49,13 +50,11 @@ class Stub:
         self._result = result
         self._fails = fails
         self._lost = lost
-        self._has_thread = False
         self.reset()
 
     def replace(self, original: object, patch: "pytest.MonkeyPatch") -> None:
         """Replaces a step, handler or resource until the end of the test."""
         if (task := find_replaceable_task(original)) is not None:
-            self._has_thread = _are_synchronous(task.function, self._result)
             patch.setattr(task, "function", task.wrap(self.answer))
             return
         if isinstance(original, Resource | SyncResource):
@@ -86,7 +85,6 @@ class Stub:
     ) -> None:
         step = step._original or step
         function: Any = step.function
-        self._has_thread = step.options.thread and _are_synchronous(function, self._result)
         if isinstance(function, staticmethod):
             function = staticmethod(self._make_stand_in(function, has_self=False))
             vars(function)["is_stub"] = True
@@ -152,10 +150,11 @@ class Stub:
 
         Replays use this, so that they don't count as extra calls.
         """
-        if self._has_thread:
-            result = await call_in_thread(partial(self._result, *args, **kwargs))
-        else:
-            result = self._result(*args, **kwargs) if callable(self._result) else self._result
+        result, loop = self._result, asyncio._get_running_loop()
+        if callable(result) and isinstance(loop, VirtualLoop):
+            result = await loop.stubs.call(partial(result, *args, **kwargs))
+        elif callable(result):
+            result = result(*args, **kwargs)
         return await result if inspect.isawaitable(result) else result
 
     def _note_call(self, *args: Any) -> None:
@@ -183,11 +182,6 @@ def find_handlers(target: object) -> list[Handler[..., Any]]:
         if inspect.getattr_static(kind, target.name, None) is target
         and target.name in vars(kind).get("handlers", ())  # unless its declaration failed
     ]
-
-
-def _are_synchronous(original: Any, result: Any) -> bool:
-    functions = inspect.unwrap(original), result  # the original may be an earlier stub
-    return callable(result) and not any(map(inspect.iscoroutinefunction, functions))
 
 
 class _ForInstance:

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from math import inf
-from typing import Any, TypeVar
+from typing import TypeVar
 from unittest import mock
 
 from perdure.core.clock import SystemClock
-from perdure.embed.testing.stub_threads import release_loop
+from perdure.embed.testing.blocking_stubs import BlockingStubs
 from perdure.sdk.runtime.slots import size_default_executor
 from perdure.sdk.serialization.frozen_dates import FREEZEGUN
 
@@ -114,16 +114,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ) -> None:
         super().__init__(_IdleSelector(clock, is_working, on_idle))
         self._virtual_clock = clock
+        self.stubs = BlockingStubs(self)
         size_default_executor(self)
 
     def time(self) -> float:
         return self._virtual_clock.monotonic()
-
-    def call_soon_threadsafe(  # type: ignore[override]
-        self, *args: Any, **kwargs: Any
-    ) -> asyncio.Handle:
-        release_loop()  # this is how every request from a stub's thread arrives
-        return super().call_soon_threadsafe(*args, **kwargs)
 
 
 class _IdleSelector(selectors.DefaultSelector):

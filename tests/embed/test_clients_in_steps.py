@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -88,28 +87,33 @@ def test_gathered_stubs_call_concurrently(durable):
     assert (durable.now - started).total_seconds() < 7200
 
 
-def test_stub_uses_the_client_from_its_own_pool(durable):
-    def call_from_pool():
-        with ThreadPoolExecutor(1) as pool:
-            return pool.submit(durable.client.call, nap, 7).result()
+def test_many_gathered_stubs_send_in_order(durable):
+    numbers = iter(range(1000))
+    durable.stub(call_nap, lambda: durable.client.send(nap, 1) and next(numbers))
+    assert durable.run(gather_naps, 30).result == [*range(30)]
 
-    durable.stub(call_nap, call_from_pool)
+
+def test_stub_calls_a_handler_whose_step_is_stubbed_too(durable):
+    durable.stub(block, lambda: None)
+    durable.stub(call_nap, lambda: durable.client.call(run_step, "block") or 7)
     assert durable.run(run_step, "call_nap").result == 7
 
 
-def test_stub_in_an_async_test_leaves_the_loop_to_its_callee(durable, durable_async):
-    durable.stub(block)
-    durable.stub(call_nap, lambda: durable.client.call(run_step, "block") or 7)
+def test_stub_calls_another_stubbed_step_directly(durable):
+    durable.stub(use_sync_client, lambda: durable.client.call(nap, 7))
+    durable.stub(call_nap, lambda: use_sync_client())
+    assert durable.run(run_step, "call_nap").result == 7
+
+
+def test_stub_in_an_async_test_sends(durable, durable_async):
+    durable.stub(call_nap, lambda: durable.client.send(nap, 1) and 7)
     assert asyncio.run(durable_async.run(run_step, "call_nap")).result == 7
 
 
-def test_waiting_stub_can_be_cancelled(durable):
-    durable.stub(call_nap, lambda: durable.client.call(nap, 3600))
-    run = durable.start(run_step, "call_nap")
-    run.cancel()
-    durable.advance(hours=2)
-    with pytest.raises(TerminalError, match="cancel"):
-        _ = run.result
+def test_stub_that_waits_for_the_test_is_reported(durable):
+    durable.stub(call_nap, lambda: durable.client.call(listen))
+    with pytest.raises(Stuck, match="without the test"):
+        _ = durable.run(run_step, "call_nap").result
 
 
 def test_stubs_without_requests_run_one_at_a_time(durable):

@@ -228,8 +228,9 @@ def test_mocks_reach_a_process_step_in_an_async_test(durable_async, monkeypatch)
     assert asyncio.run(durable_async.run(isolate, "resource")).result == "mocked"
 
 
-def test_async_stub_of_a_synchronous_step_runs_on_the_tests_thread(durable):
-    async def read() -> str:
+def test_stub_stays_on_the_tests_thread_even_if_it_uses_the_client(durable):
+    def read() -> str:
+        assert [*durable.client.list()]
         return connection.execute("select 'stubbed'").fetchone()[0]
 
     with closing(sqlite3.connect(":memory:")) as connection:

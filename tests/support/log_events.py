@@ -37,7 +37,7 @@ def _find_events() -> Iterator[tuple[str, Event]]:
     for package in PACKAGES:
         for path in sorted((ROOT / package).rglob("*.py")):
             place = path.relative_to(ROOT).as_posix()
-            if place == "sdk/own_log.py":  # its logger is the standard library's
+            if place in ("sdk/own_log.py", "sdk/mistakes.py"):  # they use the standard logger
                 continue
             for item in nodes(path, if_contains=_CALL):
                 match item:

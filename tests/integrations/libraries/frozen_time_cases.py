@@ -89,7 +89,7 @@ def test_fixture_follows_the_clock_in_both_directions(durable, freeze):
         assert [each.day for each in run.result] == [18, 22, 22]
 
 
-def test_stub_in_a_thread_sees_the_frozen_time(durable, freeze):
+def test_stub_sees_the_frozen_time(durable, freeze):
     durable.stub(read_date, read_date.function)
     with freeze(START):
         assert durable.run(wait, 1).result[2] == START.date()
