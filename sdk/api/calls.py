@@ -263,7 +263,8 @@ class CallOptions(Generic[P, R]):
                 "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
             )
         self._check_other(attempt)
-        if (refusal := record_refusal(attempt, called, content)) is not None:
+        may_refuse = called.options.gather or attempt.journal.peek()
+        if may_refuse and (refusal := record_refusal(attempt, called, content)) is not None:
             refused: Call[R] = Call(attempt, None, None)
             refused.place = attempt.journal.last_place
             refused.settle(_raise, refusal)  # `asyncio.gather` must still get the other calls
@@ -295,7 +296,8 @@ class CallOptions(Generic[P, R]):
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for its result. See ``Handler.send``."""
         attempt, request, content, called, reader = self._request(args, kwargs)
-        if (refusal := record_refusal(attempt, called, content)) is not None:
+        may_refuse = called.options.gather or attempt.journal.peek()
+        if may_refuse and (refusal := record_refusal(attempt, called, content)) is not None:
             raise refusal
         if attempt.observer is not None:
             attempt.observer.on_call("send", called, self._key, args, kwargs)

@@ -10,6 +10,7 @@ from perdure.sdk.runtime import logs
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.log_tail import LogLine, LogTail
 from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.steps.current_step import find_starter, running_step
 from perdure.sdk.steps.step_attempt import StepAttempt
 
@@ -34,6 +35,7 @@ def configure(setting: str) -> None:
         )
     _lines_max = int(setting)
     logs.observe_records(_capture if _lines_max else None)
+    install_patches.cache_clear()  # the next attempt adds the patch for the observer
 
 
 def _capture(record: logging.LogRecord, text: str) -> None:

@@ -15,7 +15,7 @@ handler's code is executing, a callback in ``gc.callbacks`` therefore does this:
 and the collector would discard what they raise, such as ``KeyboardInterrupt`` or a timeout. So it
 is composed of built-in functions.
 
-**Calling it twice does no harm,** so each ``install`` adds its own copies, and the list counts the
+**Calling it twice does no harm,** so each installation adds its own copies, and the list counts the
 threads that need it without a lock. A thread keeps its copies for as long as its running loop is a
 handler's. If it sees a collection start, it therefore sees it stop, whatever other threads do.
 """
@@ -66,7 +66,7 @@ class _Phases:
 _callback: Any = partial(getattr, _Phases())  # the collector's second argument is the default
 _remove_copy = partial(gc.callbacks.remove, _callback)
 
-install = partial(gc.callbacks.extend, (_callback, _callback))
+install_gc_callback = partial(gc.callbacks.extend, (_callback, _callback))
 """Adds the callback. Call this before a handler's loop becomes the running loop.
 
 There are two copies, because the collector skips one if an earlier callback removes itself. They
@@ -74,8 +74,8 @@ go last, so that other callbacks keep their positions during a collection in ano
 """
 
 
-def uninstall() -> None:
-    """Undoes one ``install``. Call this once the previous running loop has been restored."""
+def uninstall_gc_callback() -> None:
+    """Undoes one installation. Call this once the previous running loop has been restored."""
     try:
         _remove_copy()
         _remove_copy()
@@ -86,13 +86,13 @@ def uninstall() -> None:
 def enter_thread(loop: AbstractEventLoop) -> None:
     """Makes ``loop`` the running loop of a synchronous handler's thread, until ``leave_thread``."""
     _thread.outer = None  # the real loop belongs to another thread
-    install()
+    install_gc_callback()
     _set_running_loop(loop)
 
 
 def leave_thread() -> None:
     _set_running_loop(None)
-    uninstall()
+    uninstall_gc_callback()
 
 
 def _uninstall_all() -> None:

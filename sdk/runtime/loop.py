@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, cast
 from perdure.proto.runs import EXPLICIT_CANCEL
 from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
-from perdure.sdk.runtime import finalizers
 from perdure.sdk.runtime.asyncio_internals import (
     EXPLICIT,
     CancelOrigin,
@@ -48,6 +47,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     waiter_of,
 )
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks, find_fault
+from perdure.sdk.runtime.finalizers import install_gc_callback, uninstall_gc_callback
 from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import (
@@ -318,7 +318,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 asyncio._leave_task(outer, task)  # otherwise this loop couldn't enter its own tasks
         is_watched = self.watch is not None and sys.getprofile() is None
         self._replaced.append((outer, task, sys.get_asyncgen_hooks(), is_watched))
-        finalizers.install()
+        install_gc_callback()
         events._set_running_loop(self)
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self.close_generator)
         if is_watched:
@@ -330,7 +330,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             set_profile(None)
         sys.set_asyncgen_hooks(*hooks)
         events._set_running_loop(outer)
-        finalizers.uninstall()
+        uninstall_gc_callback()
         if task is not None:
             asyncio._enter_task(outer, task)
         if self.turn_observer is not None and outer is not self and not self.is_paused:

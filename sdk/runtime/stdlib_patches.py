@@ -29,13 +29,12 @@ _installed = set[Callable[[], None]]()
 _installing = threading.Lock()
 
 
-def install_patches() -> None:
-    """Applies the patches that this process doesn't have yet. They are never removed."""
-    _install_once(logs.observer is not None)
-
-
 @cache  # every attempt calls it
-def _install_once(captures_logs: bool) -> None:
+def install_patches() -> None:
+    """Applies the patches that this process doesn't have yet. They are never removed.
+
+    Clear the cache after setting ``logs.observer``, which needs another patch.
+    """
     patches = [
         _patch_as_completed,
         _patch_iscoroutine,
@@ -45,7 +44,7 @@ def _install_once(captures_logs: bool) -> None:
     ]
     if sys.version_info >= (3, 15):
         patches.append(_patch_task_group)
-    if captures_logs:
+    if logs.observer is not None:
         patches.append(_patch_log_output)
     for patch in patches:
         if patch not in _installed:

@@ -1,9 +1,8 @@
 """The services and settings of an ``App``, which endpoints, replays and inspections share."""
 
 import os
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from functools import partial
 from typing import Any, Literal, cast, get_args
 
 from perdure.core.clock import Clock, SystemClock
@@ -128,8 +127,9 @@ class BaseApp:
         The caller must pass the server's bytes to ``HandlerAttempt.feed``. Replies are written to
         ``output``.
         """
-        main: Callable[[HandlerAttempt], Coroutine[Any, Any, bytes]] = partial(handler.run)
-        attempt = create_attempt(main, version, output, clock, self.payloads, self.live_steps)
+        attempt = create_attempt(
+            handler.run, version, output, clock, self.payloads, self.live_steps
+        )
         attempt.context = self.context.copy()
         slots = attempt.slots = self.handler_slots.get(f"{handler.service_name}/{handler.name}")
         if slots is not None:

@@ -104,6 +104,7 @@ class Endpoint:
         self.finishes_sticky = False
         """True if a connected worker lets its sticky invocations finish when it stops."""
         self._sticky: StickyInvocations | None = None
+        self.monotonic = self._clock.monotonic
 
     def serve_host(self, host: str) -> None:
         """Makes this the endpoint of a connected worker on ``host``."""
@@ -239,7 +240,7 @@ class Endpoint:
 
     def forget(self, attempt: "_Attempt") -> None:
         """Stops tracking an attempt that has ended."""
-        if self._sticky is not None and attempt in self._attempts:
+        if is_sticky(attempt) and self._sticky is not None and attempt in self._attempts:
             self._sticky.on_attempt_end(attempt)
         self._attempts.discard(attempt)
         self._watched.pop(attempt, None)
@@ -422,7 +423,7 @@ class Endpoint:
                 exchange, 415, f"{content_type} is not a supported version of the service protocol"
             )
             return None
-        attempt = _Attempt(exchange, version, self, handler, self._clock)
+        attempt = _Attempt(exchange, version, self, handler)
         self._attempts.add(attempt)
         attempt.handler_attempt = self._app.invoke(handler, version, attempt, self._clock)
         attempt.handler_attempt.steps.hooks = self.step_hooks
@@ -447,19 +448,13 @@ class _Attempt:
     """
 
     handler_attempt: HandlerAttempt
+    active_at = 0.0
     is_undecided = False  # the worker is stopping, and the Start message will say if it is sticky
 
     def __init__(
-        self,
-        exchange: Exchange,
-        version: int,
-        endpoint: Endpoint,
-        handler: Handler[..., Any],
-        clock: Clock,
+        self, exchange: Exchange, version: int, endpoint: Endpoint, handler: Handler[..., Any]
     ) -> None:
         self.handler = handler
-        self.active_at = 0.0
-        self._clock = clock
         self._exchange = exchange
         self._endpoint = endpoint
         self._is_input_ended = self._is_closed = False
@@ -474,7 +469,7 @@ class _Attempt:
         self.on_data(data)
 
     def on_data(self, data: bytes) -> None:
-        self.active_at = self._clock.monotonic()
+        self.active_at = self._endpoint.monotonic()
         self.handler_attempt.feed(data)
         if self.is_undecided:
             self._endpoint.wind_down(self)

@@ -89,8 +89,9 @@ class StickyInvocations:
         return self.are_expected or (self.is_finishing and any(self._open()))
 
     def on_attempt_end(self, attempt: OpenAttempt) -> None:
+        """Remembers whether a sticky invocation's attempt has left it unfinished."""
         handler_attempt = attempt.handler_attempt
-        if not is_sticky(attempt) or (start := handler_attempt.journal.start) is None:
+        if (start := handler_attempt.journal.start) is None:
             return
         self._unfinished.pop(start.id, None)
         if not _has_finished(handler_attempt):

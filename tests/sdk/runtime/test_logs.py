@@ -51,6 +51,7 @@ def log():
 def captured(monkeypatch):
     texts = []
     monkeypatch.setattr(logs, "observer", lambda record, text: texts.append(text))
+    install_patches.cache_clear()
     install_patches()
     return texts
 
