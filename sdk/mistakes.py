@@ -13,7 +13,7 @@ import re
 import sys
 import warnings
 from contextlib import ContextDecorator
-from traceback import format_exception, walk_tb
+from traceback import walk_tb
 from types import TracebackType
 from typing import get_args
 
@@ -124,12 +124,13 @@ class _Isolation(ContextDecorator):
     def __exit__(self, _: object, error: BaseException | None, trace: TracebackType | None) -> bool:
         if not isinstance(error, Exception) or isinstance(error, self._verdicts):
             return False
-        *_, (raiser, _) = walk_tb(trace)
+        *_, (raiser, line) = walk_tb(trace)
         if isinstance(error, Warning) and raiser.f_code is issue_warning.__code__:
             return False
-        if _log.isEnabledFor(logging.DEBUG):
-            # With ``exc_info``, a stored record would keep the handler's variables alive.
-            _log.debug("skipped a check for likely mistakes\n%s", "".join(format_exception(error)))
+        # A traceback would keep the handler's variables alive in a stored record. Formatting one
+        # reads source files, which would call the guard again, even if it is the check that failed.
+        name, file = type(error).__name__, raiser.f_code.co_filename
+        _log.debug("skipped a check for likely mistakes: %s at %s:%d", name, file, line)
         return True
 
 
