@@ -17,7 +17,7 @@ from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_table import StepTable
-from perdure.sdk.serving import sticky_work
+from perdure.sdk.serving.sticky_work import StickyInvocations
 from perdure.sdk.steps.step_attempt import StepAttempt
 
 
@@ -54,5 +54,7 @@ MUTATIONS = [
     Mutation("a kill keeps the lock", StepOwners, "stop_steps", _release_lock, Overtaking, 12),
     Mutation("a step waits for a slot", Limit, "is_full", False, OverCapacity),
     Mutation("a waiting step moves", WaitingSteps, "_enqueue", _nothing, Stranded, 46),
-    Mutation("a stopping worker stays", sticky_work, "is_sticky", _nothing, LeftBehind, 2),
+    Mutation(
+        "a stopping worker stays", StickyInvocations, "on_attempt_end", _nothing, LeftBehind, 2
+    ),
 ]
