@@ -93,7 +93,6 @@ def start(durable, function, **options):
 
 
 @pytest.mark.warns("is incomplete")
-@pytest.mark.warns("still running when the handler ends", function=abandons_and_continues)
 @pytest.mark.parametrize(
     ("function", "advice"),
     [
@@ -124,7 +123,6 @@ def test_complete_saga_is_not_flagged(durable, function, count) -> None:
         durable.client.list(saga="any")
 
 
-@pytest.mark.warns("still running when the handler ends")
 @pytest.mark.warns("neither finished nor compensated")
 def test_flag_survives_a_kill(durable) -> None:
     run = start(durable, abandons_and_continues)

@@ -217,7 +217,6 @@ def test_what_others_send_gives_a_warning_without_await(durable: Durable) -> Non
     assert "tests promise approved without `await`" in said
 
 
-@pytest.mark.warns("still running when the handler ends")
 def test_task_that_runs_when_the_handler_ends_gives_a_warning(durable: Durable) -> None:
     durable.stub(charge, "payment")
     with pytest.warns(RuntimeWarning) as found:

@@ -271,7 +271,6 @@ def test_enclosing_timeout_interrupts_a_compensation(durable, start, limit, wrap
     assert done == []
 
 
-@pytest.mark.warns("still running when the handler ends", continues=True)
 @pytest.mark.warns("neither finished nor compensated", continues=True)
 @pytest.mark.parametrize("continues", [False, True])
 def test_open_sagas_compensate_unless_the_handler_continues(start, caplog, continues) -> None:
