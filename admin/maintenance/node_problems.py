@@ -9,6 +9,7 @@ from perdure.admin.maintenance.problem_types import Problem, Severity, list_name
 from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import NodeRole, StorageState, WorkerState
+from perdure.cluster.protocol.required_release import is_too_old
 from perdure.core.durations import format_duration
 
 CLOCK_ADVICE = (
@@ -25,6 +26,9 @@ def node_problems(status: ClusterStatus) -> Iterator[Problem]:
     """
     nodes = sorted(status.nodes, key=lambda node: node.value.name)
     lost = [node for node in nodes if _has_lost_disk(node)]
+    for node in [node for node in nodes if is_too_old(node.value.software, status.cluster)]:
+        nodes.remove(node)
+        yield _of_too_old(status, node)
     dead = [node for node in nodes if node.state is NodeState.DEAD and node not in lost]
     for node in [node for node in dead if _is_drained(status, node)]:
         dead.remove(node)
@@ -65,6 +69,17 @@ def _has_lost_disk(node: NodeStatus) -> bool:
 
 def _is_drained(status: ClusterStatus, node: NodeStatus) -> bool:
     return node.value.worker is WorkerState.DISABLED and not removal_blockers(status, node)
+
+
+def _of_too_old(status: ClusterStatus, node: NodeStatus) -> Problem:
+    name = node.value.name
+    return Problem(
+        Severity.WARNING,
+        f"{name} can't serve replicas: it has release {node.value.software}, but the cluster's "
+        f"records need release {status.cluster.required_release} or later",
+        f"upgrade {name}, or remove it: perdure nodes remove {name} --drain",
+        nodes=(name,),
+    )
 
 
 def _of_dead(status: ClusterStatus, dead: Sequence[NodeStatus]) -> Problem:

@@ -79,6 +79,8 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
     apply_version: Callable[[], int] = lambda: 1
     is_read_only: bool = False
     backup_settings: BackupSettings | None = None
+    # Returns the oldest release that can use this node's tables.
+    tables_release: Callable[[], str] = lambda: ""
     # Called on every tick with the offset from monotonic time to corrected wall time.
     set_time_base: Callable[[int | None], None] = lambda base_ms: None
 
@@ -114,6 +116,7 @@ class ControlPlane:
             self.detector,
             ports.transport,
             ports.clock,
+            ports.tables_release,
         )
         self._voter_mover = VoterMover(
             self.membership,

@@ -5,6 +5,9 @@ turns the results into messages and metadata updates.
 """
 
 import asyncio
+from collections.abc import Callable
+
+from msgspec.structs import replace
 
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.metadata.raft.client import RaftMetadata
@@ -63,12 +66,14 @@ class Controller:
         detector: FailureDetector,
         transport: Transport,
         clock: Clock,
+        tables_release: Callable[[], str],
     ) -> None:
         self.core = ControllerCore(membership.me.node)
         self._membership = membership
         self._detector = detector
         self._transport = transport
         self._clock = clock
+        self._tables_release = tables_release
         self._wake_event = asyncio.Event()
 
     def wake(self) -> None:
@@ -103,7 +108,7 @@ class Controller:
         if isinstance(store, RaftMetadata) and store.is_moving():
             # A leader would step down, and its successor's claim would wait for the new voters.
             self.core.postpone_balancing(now)
-        decisions = self.core.decide(now, seen)
+        decisions = self.core.decide(now, replace(seen, tables_release=self._tables_release()))
         if self.core.is_active is not was_active:
             log.info("controller.changed", is_active=self.core.is_active)
         try:
@@ -165,6 +170,14 @@ class Controller:
                 node, lambda known: decision.value if known == decision.seen else None
             )
         except (MetadataConflict, MembershipRefused):
+            return
+        if decision.value.roles != decision.seen.roles:
+            log.warning(
+                "controller.node.outdated",
+                node=node,
+                node_name=name_of(node),
+                release=decision.value.software,
+            )
             return
         log.info(
             "controller.node.drained",

@@ -25,6 +25,7 @@ from perdure.cluster.protocol.membership import (
 )
 from perdure.cluster.protocol.message_codec import Peer, Request
 from perdure.cluster.protocol.node_start import DiskMarker, NodeProfile, StartPlan, plan_start
+from perdure.cluster.protocol.required_release import check_release
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.transport.interface import Directory, PeerAddress, Transport
 from perdure.core.entropy import Entropy
@@ -126,7 +127,8 @@ async def join(
 
     Raises:
         MembershipRefused: There is no such cluster, or another node has this name.
-        DataDirectoryForeign, DataDirectoryDamaged, DataDirectoryTooNew: The directory is unusable.
+        DataDirectoryForeign, DataDirectoryDamaged: The directory is unusable.
+        DataDirectoryTooNew: The directory or the cluster needs a later release.
         MetadataRegressed: The metadata is older than this node's last start.
         MetadataConflict: Other nodes kept joining concurrently.
     """
@@ -134,6 +136,7 @@ async def join(
     if marker is not None:
         check_owner(marker, cluster_name, profile.name)
     cluster = await _find_cluster(store, cluster_name, marker)
+    check_release(profile.software, cluster)
     disk_marker = None
     if marker is not None:
         disk_marker = DiskMarker(NodeId(marker.node_id), marker.generation, marker.storage_uuid)
@@ -334,6 +337,7 @@ class Membership(RegisterCache):
                 "membership.cluster.changed",
                 zone_quorum=edited.value.zone_quorum.value,
                 replication=edited.value.replication,
+                required_release=edited.value.required_release,
             )
         return edited.value
 

@@ -23,6 +23,7 @@ from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, NodeRole, Nodes, Partitions
 from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal, has_outdated_zones
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
+from perdure.cluster.protocol.required_release import is_too_old, require, withdraw_roles
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.cluster.protocol.segment_moves import is_writable
 from perdure.core.hashing import hash_parts
@@ -54,6 +55,8 @@ class View(msgspec.Struct, frozen=True):
     detector: FailureDetector
     # Nodes that should lead only if no other replica can. ``ControllerCore`` fills this in.
     demoted: frozenset[NodeId] = frozenset()
+    # The oldest release that can use this node's own tables.
+    tables_release: str = ""
 
 
 class Nominate(msgspec.Struct, frozen=True):
@@ -183,15 +186,22 @@ class ControllerCore:
         """
         # Standby nodes track this too, so a change of controller doesn't restart the repair delay.
         self._track_dead(now, view)
+        # Standby nodes check releases too, because the controller may be the outdated node.
+        required = require(view.cluster, view.tables_release)
+        decisions: list[Decision] = []
+        if required != view.cluster:
+            decisions.append(SetCluster(view.cluster, required))
+        if exclusions := _exclude_old_nodes(view, required):
+            return decisions + exclusions
         if controller(view) != self.me:
             self._is_active = False
             self._nominated.clear()
-            return []
+            return decisions
         if not self._is_active:
             self._is_active = True
             self.postpone_balancing(now)
         view = msgspec.structs.replace(view, demoted=self._demoted(now, view.detector))
-        decisions = self._set_replicas(now, view)
+        decisions += self._set_replicas(now, view)
         vacant = self._nominate(now, view, decisions)
         if not vacant:
             self._move_leaders(now, view, decisions)
@@ -600,6 +610,21 @@ def _choose_leader(
         )
 
     return min(reports, key=rank)
+
+
+def _exclude_old_nodes(view: View, cluster: ClusterMeta) -> list[Decision]:
+    """Withdraws the roles of the nodes whose release is older than ``cluster`` requires."""
+    decisions: list[Decision] = []
+    for node, value in sorted(view.nodes.items()):
+        if value.is_removed or not is_too_old(value.software, cluster):
+            continue
+        # A node that was rolled back by mistake exits before its first heartbeat. Its tables are
+        # intact, so it is treated like any other node that is down.
+        has_run = view.detector.writer(node) == value.writer(node)
+        has_tables = any(node in meta.replicas.current for meta in view.partitions.values())
+        if (has_run or not has_tables) and (excluded := withdraw_roles(value)) != value:
+            decisions.append(SetNode(node, value, excluded))
+    return decisions
 
 
 def _advance_drains(view: View) -> list[Decision]:

@@ -24,7 +24,9 @@ CLUSTER_FORMAT_VERSION = 1
 # Enabling the zone quorum upgrades a cluster to this format, which locks out releases before 0.6.0.
 # They would recover segments by the wrong rule, and drop the zones when rewriting a chain.
 ZONE_QUORUM_FORMAT_VERSION = 2
-CLUSTER_FORMAT_VERSION_MAX = ZONE_QUORUM_FORMAT_VERSION
+# This format locks out releases before 0.10.0, once they can no longer apply the records.
+REQUIRED_RELEASE_FORMAT_VERSION = 3
+CLUSTER_FORMAT_VERSION_MAX = REQUIRED_RELEASE_FORMAT_VERSION
 NODES_PREFIX = "nodes/"
 
 
@@ -122,6 +124,8 @@ class ClusterMeta(msgspec.Struct, frozen=True):
     full_replication: int = 0
     # In a restored cluster, the fingerprint of the cluster that first held its data.
     first_fingerprint: str = ""
+    # The oldest release that can apply the partitions' records. Empty until a node records it.
+    required_release: str = ""
 
     @property
     def installation(self) -> str:

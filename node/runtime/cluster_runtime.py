@@ -42,7 +42,7 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
-from perdure.engine.commands.apply_version import CLUSTER_BACKUP, version_of_release
+from perdure.engine.commands.apply_version import CLUSTER_BACKUP, VERSIONS, version_of_release
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.engine.tables.timers import Outgoing
@@ -154,6 +154,7 @@ class ClusterRuntime(Runtime):
             apply_version=lambda: self.upgrade.announced_version,
             is_read_only=self._options.is_read_only,
             backup_settings=cluster.backup_settings,
+            tables_release=lambda: VERSIONS[self._reached_version()],
         )
         self.plane = ControlPlane(cluster.joined, control)
         self._log_mover = LogMover(self.plane, self.log_server, cluster.supervisor)

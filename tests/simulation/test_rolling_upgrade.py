@@ -23,7 +23,9 @@ from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.node.simulated_node import DAY_MS, PARTITIONS
 from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
 
-from perdure.cluster.protocol.membership import ZoneQuorum
+from perdure.admin.maintenance.cluster_status import clustered_status
+from perdure.admin.maintenance.problems import problems
+from perdure.cluster.protocol.membership import NodeRole, ZoneQuorum
 from perdure.core.errors import DataDirectoryTooNew
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_of
@@ -58,7 +60,7 @@ def test_zone_quorum_waits_for_the_last_upgrade(zones: str, switches: bool) -> N
     def has_switched(cluster: ZonedCluster) -> bool:
         stored = cluster.cluster_meta()
         has_zones = any(each.zones for meta in cluster.metas() for each in meta.chain)
-        return has_zones or stored.zone_quorum is ZoneQuorum.ON or stored.format != 1
+        return has_zones or stored.zone_quorum is ZoneQuorum.ON
 
     async def main(loop: SimLoop) -> None:
         cluster = ZonedCluster(loop, 1, Shape(nodes=len(zones), zones=zones))
@@ -70,12 +72,12 @@ def test_zone_quorum_waits_for_the_last_upgrade(zones: str, switches: bool) -> N
             await machine.end("stop")
             await asyncio.sleep(5)
             assert not has_switched(cluster)
+            assert cluster.cluster_meta().format == 1
             machine.apply_version = APPLY_VERSION
             await machine.start()
         await asyncio.sleep(10)
         assert has_switched(cluster) == switches
         assert all(bool(meta.chain[-1].zones) == switches for meta in cluster.metas())
-        assert cluster.cluster_meta().format == (2 if switches else 1)
         await cluster.end_all(cluster.machines, "kill")
 
     run(1, main)
@@ -119,6 +121,7 @@ def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
         await old.start()
         await cluster.until(lambda: apply_versions(cluster) == {APPLY_VERSION}, "all are upgraded")
         await cluster._check_tables()
+        await cluster.until(lambda: _requires_this_release(cluster), "the release is recorded")
 
         await old.end("stop")
         old.apply_version = 1
@@ -127,7 +130,7 @@ def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
         ):
             await old.start()
         assert old.life is not None
-        await old.life.abort_start()
+        assert not old.life.has_opened, "it refuses before it changes anything"
         old.life = None
         for life in cluster.lives():
             await life.machine.end("kill")
@@ -158,6 +161,51 @@ def test_tables_of_old_leader_are_compared_after_upgrade() -> None:
 
     with old_releases_keep_workflows():
         run(1, main)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", one_by_one(chosen(share=16)))
+def test_outdated_node_gets_no_replicas_until_it_is_upgraded(seed, monkeypatch):
+    # Releases before 0.10.0 join without checking.
+    monkeypatch.setattr("perdure.cluster.control.membership.check_release", lambda *_: None)
+
+    async def main(loop):
+        cluster = SimulatedCluster(loop, seed, Shape(nodes=4))
+        *upgraded, old = cluster.machines
+        await cluster.make()
+        for machine in upgraded:
+            await machine.start()
+        await cluster.until(lambda: _requires_this_release(cluster), "the release is recorded")
+        plane, placed = upgraded[0].life.host.plane, set()
+        plane.membership.on_partition(lambda _, meta: placed.update(meta.replicas.all_nodes))
+        old.apply_version = APPLY_VERSION - 1
+        for _ in range(2):
+            await old.end("kill")
+            await old.start()
+            await asyncio.sleep(15)
+        node = old.life.host.plane.joined.node
+        cluster.check_lives()
+        assert node not in placed
+        assert all(node not in m.chain[-1].rule.nodes for m in plane.membership.partitions.values())
+        assert plane.membership.nodes[node].roles == (NodeRole.INGRESS,)
+        (problem,) = problems(clustered_status(plane, {}))
+        assert f"it has release {VERSIONS[APPLY_VERSION - 1]}" in problem.what
+        assert problem.advice.startswith(f"upgrade {old.name}")
+
+        await old.end("stop")
+        old.apply_version = APPLY_VERSION
+        await old.start()
+        await cluster.until(lambda: node in placed, "the upgraded node gets replicas")
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    with repeatable(seed):
+        run(seed, main)
+
+
+def _requires_this_release(cluster: SimulatedCluster) -> bool:
+    stored = cluster.lives()[0].host.plane.membership.cluster
+    return stored.required_release == VERSIONS[APPLY_VERSION]
 
 
 def _is_dropped(cluster: SimulatedCluster, group: bytes) -> bool:

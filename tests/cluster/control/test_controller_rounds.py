@@ -32,7 +32,7 @@ def test_leaders_are_not_balanced_while_the_metadata_moves() -> None:
         membership.cluster, membership.nodes = cluster.cluster, cluster.nodes
         membership.partitions = cluster.partitions
         task = asyncio.create_task(
-            Controller(membership, cluster.detector, one.fabric, clock).run()
+            Controller(membership, cluster.detector, one.fabric, clock, lambda: "").run()
         )
         await asyncio.sleep(2 * BALANCE_SETTLE_MS / 1000)
         store.is_moving = lambda: False

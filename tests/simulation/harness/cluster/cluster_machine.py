@@ -38,7 +38,7 @@ from perdure.core.errors import DiskFull, MetadataUnavailable, PartitionUnavaila
 from perdure.core.ids import InvocationId
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 from perdure.engine.commands.commands import Command
 from perdure.engine.tables.invocations import Result
 from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime, identity_of
@@ -183,7 +183,7 @@ class ClusterLife:
         """Starts the node as in production, until it takes part in the cluster."""
         world, machine = self.world, self.machine
         entropy = SimEntropy(dice := random.Random(world.dice.getrandbits(64)))
-        joined = await self.join_cluster(entropy, "sim")
+        joined = await self.join_cluster(entropy)
         catalogue = world.make_catalogue()
         caller = world.make_caller(self, dice) or self._service(dice)
         ports = RuntimePorts(
@@ -227,7 +227,7 @@ class ClusterLife:
         world.on_opened(self)
         self.is_up = True
 
-    async def join_cluster(self, entropy: Entropy, software: str) -> Joined:
+    async def join_cluster(self, entropy: Entropy) -> Joined:
         """Registers this process in the cluster's metadata, and creates its fabric."""
         world, machine = self.world, self.machine
         profile = NodeProfile(
@@ -235,7 +235,7 @@ class ClusterLife:
             addresses=Addresses(fabric=machine.host),
             zone=machine.zone,
             roles=tuple(NodeRole),
-            software=software,
+            software=VERSIONS[machine.apply_version],
             incarnation=entropy.bits(60),
             new_disk_uuid=f"{entropy.bits(128):032x}",
         )

@@ -134,7 +134,7 @@ def _current_process() -> NodeProcess:
 class _SimulatedStartup(Startup):
     async def _open_metadata(self, disk: Disk, engine_process: object) -> NodeMetadata:
         life = _current_process()
-        joined = await life.join_cluster(self.entropy, VERSIONS[life.machine.apply_version])
+        joined = await life.join_cluster(self.entropy)
         self._shutdown.add(StopStep.FABRIC, life.fabric.aclose)
         fencing = Fencing(disk, self._clock, life.supervisor)
         cluster = BootstrapResult(cast(Any, life.world.registers), joined, life.fabric, fencing)
