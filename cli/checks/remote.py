@@ -5,7 +5,9 @@ whether the cluster would reject those credentials.
 """
 
 import asyncio
+import contextlib
 
+import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.maintenance.connection_problems import certificate_advice
@@ -20,6 +22,7 @@ from perdure.core.executor import PoolExecutor
 from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
+from perdure.node.bootstrap.quorum_file import read_quorums
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots.store_self_test import StoreSelfTest
@@ -31,19 +34,19 @@ _ADVICE: dict[type[PerdureError], str] = {
     "authority",
     WrongCluster: "this address belongs to another cluster: check cluster-name and the "
     "members' addresses",
-    Unreachable: "start it. If it is already running, check its address, the network, "
-    "firewalls and certificates (nodes close connections that present an untrusted "
-    "certificate)",
+    Unreachable: "start it, unless it has been removed. If it is already running, check its "
+    "address, the network, firewalls and certificates (nodes close connections that present an "
+    "untrusted certificate)",
 }
 
 
 async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[Finding]:
-    """Checks that the other nodes in ``cluster.members`` respond and accept this node.
+    """Checks that the other metadata voters respond and accept this node.
 
     An unreachable node is reported as a warning, as it is in the cluster status. If the check fails
     for every node, the result is critical.
     """
-    others = [(name, at) for name, at in config.cluster.members if name != config.node_name]
+    others = [(name, at) for name, at in _voters(config).items() if name != config.node_name]
     if not others:
         return []
     supervisor = Supervisor()
@@ -52,13 +55,36 @@ async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[
         config, OsDisk(folder), folder, clock, entropy, supervisor
     ).make_guest_fabric()
     try:
-        found = await asyncio.gather(*(_check_member(fabric, name, at) for name, at in others))
+        found = await asyncio.gather(*(_check_voter(fabric, config, *each) for each in others))
     finally:
         await fabric.aclose()
         await supervisor.aclose()
     if all(each.level <= Level.WARNING for each in found):
         return [replace(each, level=Level.CRITICAL) for each in found]
     return found
+
+
+def _voters(config: Config) -> dict[str, str]:
+    """Returns the addresses of the voters that this node contacts when it starts, by name.
+
+    ``cluster.members`` lists only the first voters, which may have been removed since.
+    """
+    # The check of the data directory reports one that is missing or unreadable.
+    with contextlib.suppress(OSError, PerdureError, msgspec.DecodeError):
+        quorum = read_quorums(OsDisk(config.base_dir / config.node_name)).current
+        if quorum is not None:
+            return quorum.members
+    return dict(config.cluster.members)
+
+
+async def _check_voter(fabric: Fabric, config: Config, name: str, address: str) -> Finding:
+    """Checks a voter at its stored address and then, like a starting node, at the setting's."""
+    finding = await _check_member(fabric, name, address)
+    configured = dict(config.cluster.members).get(name, address)
+    if finding.level <= Level.WARNING and configured != address:
+        alternative = await _check_member(fabric, name, configured)
+        return alternative if alternative.level > Level.WARNING else finding
+    return finding
 
 
 async def _check_member(fabric: Fabric, name: str, address: str) -> Finding:

@@ -437,7 +437,7 @@ def test_unreachable_members_are_reported(terminal: Terminal, tmp_path: Path) ->
     done = terminal.type(*arguments(tmp_path), "--set", members, *bind)
     assert done.code == 1
     assert f"b 127.0.0.1:{port}" in done.out
-    assert "next:  start it. If it is already running" in done.out
+    assert "next:  start it, unless it has been removed." in done.out
     assert "no node is running here" in done.out
 
 

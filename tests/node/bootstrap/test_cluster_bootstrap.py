@@ -14,6 +14,7 @@ from perdure.cli.checks.findings import Level
 from perdure.cli.checks.remote import check_members
 from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.metadata.file_store import FileMetadata
+from perdure.cluster.metadata.raft.configuration import Quorum, Quorums
 from perdure.cluster.metadata.raft.member_process import decode_settings, encode_settings
 from perdure.cluster.metadata.raft.member_storage import draw_storages, provision
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
@@ -31,6 +32,7 @@ from perdure.node.bootstrap.metadata_member_config import (
     tls_files,
 )
 from perdure.node.bootstrap.promotion import PromotionPlan, SingleNodeData, write_plan
+from perdure.node.bootstrap.quorum_file import write_quorums
 from perdure.node.bootstrap.wait_reasons import describe_missing
 from perdure.node.config.values import parse_address
 from perdure.storage.data_directory import (
@@ -165,6 +167,28 @@ def test_doctor_reports_member_that_waits_for_others(tmp_path: Path) -> None:
             (found,) = await check_members(config, SystemClock(), SystemEntropy())
             assert found.level is Level.NOTE
             assert "waiting for other nodes" in found.what
+        finally:
+            await waiting.aclose()
+
+    asyncio.run(check())
+
+
+def test_doctor_checks_the_current_voters_instead_of_removed_ones(tmp_path: Path) -> None:
+    async def check() -> None:
+        waiting, down = (
+            make_bootstrap(make_config(tmp_path, "n2")).make_guest_fabric(),
+            "127.0.0.1:1",
+        )
+        try:
+            config = make_config(tmp_path, "n1")
+            members = (("n1", down), ("moved", await waiting.listen()), ("removed", down))
+            config = replace(config, cluster=replace(config.cluster, members=members))
+            voters = Quorum(2, "ab" * 16, dict.fromkeys(["n1", "moved", "added"], down), {}, {})
+            (tmp_path / "n1").mkdir(exist_ok=True)
+            write_quorums(OsDisk(tmp_path / "n1"), Quorums(voters))
+            found = await check_members(config, SystemClock(), SystemEntropy())
+            levels = {each.where.split()[0]: each.level for each in found}
+            assert levels == {"moved": Level.NOTE, "added": Level.WARNING}
         finally:
             await waiting.aclose()
 
