@@ -37,6 +37,9 @@ def nodes() -> None:
     NODE is a node's name or id (`3` or `N3`), or the name of a host, which selects all of its
     nodes. A machine's first engine process has the same name as its host, so use the id to select
     only that process.
+
+    An id is refused if it resembles another node's name, as `3` does `node-3`. Use the name
+    instead, or the full id from `perdure nodes list`, such as `N3:1`.
     """
 
 

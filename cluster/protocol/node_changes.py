@@ -23,6 +23,7 @@ from perdure.cluster.protocol.membership import (
     find,
     removal_blockers,
 )
+from perdure.cluster.protocol.node_ids import find_by_id
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.protocol.voter_placement import (
@@ -127,6 +128,7 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
     the matching nodes have been removed.
 
     Raises:
+        BadRequest: ``name`` is an id that resembles the name of another node.
         NotFound: The cluster never had such a node or host.
     """
     if of_host := host_edits.nodes_of(nodes, name):
@@ -135,9 +137,8 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
         return [node]
     if any(name in (value.name, value.host_name) for value in nodes.values()):
         return []
-    for node, value in nodes.items():
-        if name.removeprefix("N") == str(node):
-            return [] if value.is_removed else [node]
+    if (node := find_by_id(nodes, name, removed={})) is not None:
+        return [] if nodes[node].is_removed else [node]
     members = [node for node, value in nodes.items() if not value.is_removed]
     raise NotFound(f"there is no node {name!r}: the nodes are {names_of(nodes, members)}")
 

@@ -302,7 +302,7 @@ _MEMBERS_SYNTAX = "a table of node names and addresses; as a variable, 'name=hos
 _ENDPOINTS_SYNTAX = "a list of addresses; as a variable, 'host:port, host:port'"
 _ORIGINS_SYNTAX = "a list of origins; as a variable, 'https://one.example, http://two.local:8000'"
 _CERTIFICATE_NAME = re.compile(r"(\*\.)?[A-Za-z0-9][A-Za-z0-9.:_-]{0,252}", re.ASCII)
-_CERTIFICATE_NAMES_SYNTAX = "a list of names; as a variable, 'n1.example, *.nodes.example'"
+_CERTIFICATE_NAMES_SYNTAX = "a list of names; as a variable, 'ash.example, *.nodes.example'"
 _ZONES_SYNTAX = "a list of zones; as a variable, 'eu-west-1a, eu-west-1b'"
 _HEADER_NAMES_SYNTAX = "a list of header names; as a variable, 'cookie, x-session'"
 _LINKS_SYNTAX = "a table of names and URLs; as a variable, 'Logs=https://logs.example/{invocation}'"

@@ -23,7 +23,7 @@ ACCEPT = parameters.flag("accept_data_loss", "Continue despite the `losses` in t
 ROUTES = Routes("cluster")
 _REPLACEMENT = "/perdure/nodes/{node}/replacement"
 _REMOVAL = "/perdure/nodes/{node}/removal"
-_ERRORS = (404, 409, 503)
+_ERRORS = (400, 404, 409, 503)
 
 
 class NodeChange(msgspec.Struct, kw_only=True):

@@ -35,6 +35,7 @@ from perdure.cluster.protocol import host_edits, segment_chain, zone_quorum
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, WorkerState
+from perdure.cluster.protocol.node_ids import find_by_id
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
@@ -51,6 +52,7 @@ NO_SPARE = parameters.flag(
 )
 ROUTES = Routes("cluster")
 _CHANGED = (404, 409, 503)
+_WITH_NODE = (400, *_CHANGED)
 
 
 class NodeRemoved(msgspec.Struct):
@@ -72,17 +74,17 @@ async def get_cluster(context: Context, request: Request) -> Cluster:
 
     With `partition`, return only the problems reported by that partition's leader, ungrouped.
     """
-    is_limited = limited_viewer(request.caller) is not None
+    viewer = limited_viewer(request.caller)
     if request.get(ONE_PARTITION) is not None:
         status = context.cluster.status()
-        return merged_status(status, {}, is_limited=True) if is_limited else own_report(status)
+        return own_report(status) if viewer is None else merged_status(status, {}, viewer=viewer)
     remote = await query_other_nodes(context, _AT, NodeReport, {})
     status = context.cluster.status()
     # A node that has been declared dead in the meantime is reported as such.
     up = {node.node for node in status.nodes if status.is_up(node)}
     unanswered = [other.node for other in remote.failed if other.node in up]
     reports = {other.node: report for other, report in remote.results.items()}
-    return merged_status(status, reports, unanswered, is_limited=is_limited)
+    return merged_status(status, reports, unanswered, viewer=viewer)
 
 
 @ROUTES.add("GET", "/perdure/nodes", permission=Permission.LOOK, is_filtered=True)
@@ -93,7 +95,7 @@ async def list_nodes(context: Context, request: Request) -> Nodes:
 
 
 @ROUTES.add(
-    "GET", "/perdure/nodes/{node}", permission=Permission.LOOK, is_filtered=True, errors=(404,)
+    "GET", "/perdure/nodes/{node}", permission=Permission.LOOK, is_filtered=True, errors=(400, 404)
 )
 async def get_node(context: Context, request: Request) -> NodeDetail:
     """Get a node by name or number, including anything that blocks its removal."""
@@ -129,7 +131,7 @@ async def get_partition(context: Context, request: Request) -> Partition:
     "/perdure/nodes/{node}/drain",
     permission=Permission.RUN,
     query=(NO_SPARE,),
-    errors=_CHANGED,
+    errors=_WITH_NODE,
 )
 async def drain_node(context: Context, request: Request) -> NodeDetail:
     """Drain a node, so that other nodes take over its partitions, tables and log records."""
@@ -160,19 +162,21 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
     return drained
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", permission=Permission.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/undrain", permission=Permission.RUN, errors=_WITH_NODE)
 async def undrain_node(context: Context, request: Request) -> NodeDetail:
     """Cancel a drain, so that the node is assigned work again."""
     return await _edit_named(context, request, edits.undrain)
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Permission.RUN, errors=_CHANGED)
+@ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Permission.RUN, errors=_WITH_NODE)
 async def resume_node(context: Context, request: Request) -> NodeDetail:
     """Allow a node that lost its log to store log records again."""
     return await _edit_named(context, request, edits.resume)
 
 
-@ROUTES.add("PATCH", "/perdure/nodes/{node}/mark-lost", permission=Permission.OWN, errors=_CHANGED)
+@ROUTES.add(
+    "PATCH", "/perdure/nodes/{node}/mark-lost", permission=Permission.OWN, errors=_WITH_NODE
+)
 async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
     """Mark a dead node's disk as permanently lost."""
     plane = plane_of(context)
@@ -185,7 +189,7 @@ async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
     return await _edit_node(context, node.node, edits.mark_lost)
 
 
-@ROUTES.add("DELETE", "/perdure/nodes/{node}", permission=Permission.OWN, errors=_CHANGED)
+@ROUTES.add("DELETE", "/perdure/nodes/{node}", permission=Permission.OWN, errors=_WITH_NODE)
 async def remove_node(context: Context, request: Request) -> NodeRemoved:
     """Permanently remove a drained node."""
     plane = plane_of(context)
@@ -217,7 +221,10 @@ async def _edit_node(
 ) -> NodeDetail:
     await plane_of(context).membership.edit_node(node, change)
     seen = context.cluster.status()
-    return node_detail(find_node(seen, str(node)), seen)
+    for status in seen.nodes:
+        if status.node == node:
+            return node_detail(status, seen)
+    raise NotFound(f"there is no node {seen.name_of(node)!r}: it has just been removed")
 
 
 # --- Partitions ---------------------------------------------------------------------------------
@@ -257,7 +264,7 @@ async def lead_partition(context: Context, request: Request) -> Response:
     "/perdure/partitions/{partition}/pin",
     permission=Permission.RUN,
     query=(TO,),
-    errors=(400, *_CHANGED),
+    errors=_WITH_NODE,
 )
 async def pin_partition(context: Context, request: Request) -> Partition:
     """Set a preferred leader, which leads the partition whenever it can."""
@@ -335,13 +342,18 @@ def check_spare(
 
 
 def find_node(seen: ClusterStatus, text: str) -> NodeStatus:
-    """Looks up a node by name, falling back to its number (``3`` or ``N3``)."""
+    """Looks up a node by name, falling back to its id.
+
+    Raises:
+        BadRequest: The id resembles the name of another node.
+        NotFound: There is no such node.
+    """
     for node in seen.nodes:
         if node.value.name == text:
             return node
-    number = text.removeprefix("N")
+    node_id = find_by_id({each.node: each.value for each in seen.nodes}, text, seen.removed)
     for node in seen.nodes:
-        if number == str(node.node):
+        if node.node == node_id:
             return node
     names = ", ".join(node.value.name for node in seen.nodes)
     raise NotFound(f"there is no node {text!r}: the nodes are {names}")

@@ -16,7 +16,7 @@ from tests.simulation.harness.environment.ports import SimClock
 from tests.simulation.harness.leadership.leadership_scenarios import play, wait_until_balanced
 from tests.simulation.harness.leadership.simulated_leadership import SimNode, SimulatedLeadership
 
-from perdure.admin.api.cluster import copies, hosts, node_changes
+from perdure.admin.api.cluster import copies, hosts, node_changes, voters
 from perdure.admin.api.cluster.node_info import get_cluster_health
 from perdure.admin.api.cluster.nodes import ROUTES
 from perdure.admin.api.http.context import Context, respond
@@ -35,7 +35,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 
-_ROUTER = Router([*ROUTES, *hosts.ROUTES, *copies.ROUTES, *node_changes.ROUTES])
+_ROUTER = Router([*ROUTES, *hosts.ROUTES, *copies.ROUTES, *node_changes.ROUTES, *voters.ROUTES])
 _DEADLINE_S = 120.0
 
 
@@ -395,6 +395,33 @@ def test_host_is_marked_lost_only_when_all_its_nodes_are_dead() -> None:
         await _assert_rejected(remove, MembershipRefused, "add --drain")
 
     play(scenario, size=6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["n", ""])
+def test_ambiguous_id_is_refused_but_names_work(prefix: str) -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        operator, life = Operator(cluster.nodes[0]), cluster.nodes[0].life
+        assert life is not None
+        for node in life.plane.membership.members():
+            rename = partial(msgspec.structs.replace, name=f"{prefix}{5 - node}")
+            await life.plane.membership.edit_node(node, rename)
+        verbs = ("drain", "undrain", "resume", "mark-lost", "removal", "replacement")
+        for method, path in (
+            ("GET", "nodes/N3"),
+            ("DELETE", "nodes/N3"),
+            *(("PATCH", f"nodes/N3/{verb}") for verb in verbs),
+            *(("PATCH", f"partitions/0/{verb}?to=N3") for verb in ("lead", "pin")),
+            ("PATCH", "metadata/voters?names=N3"),
+        ):
+            request = operator.send(method, f"/perdure/{path}")
+            await _assert_rejected(request, BadRequest, f"id of {prefix}2.*name of {prefix}3")
+        drained = await operator.patch(f"/perdure/nodes/{prefix}3/drain")
+        assert (drained["name"], drained["id"]) == (f"{prefix}3", 2)
+        assert (await operator.get("/perdure/nodes/N3%3A1"))["worker"] == "active"
+
+    play(scenario, size=4, partitions=1)
 
 
 def test_single_node_shows_status_and_rejects_cluster_commands(server: SingleNode) -> None:

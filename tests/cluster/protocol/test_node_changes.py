@@ -25,7 +25,7 @@ from perdure.cluster.protocol.node_changes import (
 )
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas, SegmentMeta
 from perdure.cluster.protocol.segment_moves import move_segment, segments_to_move
-from perdure.core.errors import MembershipRefused, NotFound
+from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 
 N1, N2, N3, N4, N5 = map(NodeId, range(1, 6))
 NOW_MS = 1_000_000
@@ -256,6 +256,34 @@ def test_name_selects_a_host_a_node_or_nothing_after_its_removal() -> None:
     assert found == [[N1, N2], [N1], [N2], []]
     with pytest.raises(NotFound, match="the nodes are n1, n2"):
         select_nodes(cluster.nodes, "n9")
+
+
+@pytest.mark.parametrize(
+    ("name", "refused"),
+    [
+        ("n3", ("3", "N3")),
+        ("N03", ("3", "N3")),
+        ("node-3", ("3",)),
+        ("db03", ("3",)),
+        ("n13", ()),
+        ("oak", ()),
+        ("n1-p3", ()),
+    ],
+)
+@pytest.mark.parametrize("field", ["name", "host"])
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_id_is_refused_only_if_it_resembles_another_name(
+    name: str, refused: tuple[str, ...], field: str, is_removed: bool
+) -> None:
+    cluster = Cluster(3)
+    cluster.edit(N2, **{field: name}, is_removed=is_removed)
+    cluster.edit(N3, name="elm")
+    for text in ("3", "N3", "N3:1", "elm"):
+        if text in refused:
+            with pytest.raises(BadRequest, match=f"id of elm.*name of {name}"):
+                select_nodes(cluster.nodes, text)
+        else:
+            assert select_nodes(cluster.nodes, text) == [N3]
 
 
 def test_closed_segments_move_once_the_open_one_is_on_good_disks() -> None:
