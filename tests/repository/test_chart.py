@@ -2,6 +2,7 @@
 
 import runpy
 import subprocess
+from base64 import b64decode
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
@@ -226,10 +227,21 @@ def test_values_change_manifests(helm: Path, tmp_path: Path) -> None:
         "PERDURE_ENGINE_PROCESSES": "4",
         "LIMIT": "1000000",
     }
-    assert made["Secret", "perdure-cluster"]["stringData"] == {"secret": "secret"}
-    assert made["Secret", "perdure-credentials"]["stringData"] == {"AWS_ACCESS_KEY_ID": "key"}
+    assert read_secret(made, "perdure-cluster") == {"secret": "secret"}
+    assert read_secret(made, "perdure-credentials") == {"AWS_ACCESS_KEY_ID": "key"}
     (rule,) = made["Ingress", "perdure"]["spec"]["rules"]
     assert rule["host"] == "durable.example.com"
+
+
+def read_secret(made: dict[tuple[str, str], Manifest], name: str) -> dict[str, str]:
+    secret = made["Secret", name]
+    assert "stringData" not in secret, "an upgrade can remove keys only from `data`"
+    return {key: b64decode(text, validate=True).decode() for key, text in secret["data"].items()}
+
+
+def test_empty_credentials_are_rendered(helm: Path, tmp_path: Path) -> None:
+    made = render(helm, tmp_path, secrets={"credentials": {"EMPTY": ""}})
+    assert read_secret(made, "perdure-credentials") == {"EMPTY": ""}
 
 
 def template_of(made: dict[tuple[str, str], Manifest]) -> Manifest:
@@ -264,8 +276,8 @@ def test_values_stay_text(helm: Path, tmp_path: Path, value: Any, text: str) -> 
     ingress, pod = made["Ingress", "perdure"], template_of(made)["spec"]
     expected = dict.fromkeys(entries, text)
     assert made["ConfigMap", "perdure-settings"]["data"] == expected
-    assert made["Secret", "perdure-credentials"]["stringData"] == expected
-    assert made["Secret", "perdure-cluster"]["stringData"] == {"secret": text}
+    assert read_secret(made, "perdure-credentials") == expected
+    assert read_secret(made, "perdure-cluster") == {"secret": text}
     assert made["ServiceAccount", text]["metadata"]["annotations"] == expected
     assert ingress["metadata"]["annotations"] == expected
     assert ingress["spec"]["tls"] == [{"hosts": [text], "secretName": text}]

@@ -12,8 +12,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: perdure-cluster
-stringData:
-  secret: {{ quote . }}
+data:
+  secret: {{ b64enc . | quote }}
 {{- end }}
 {{- with .Values.secrets.credentials }}
 ---
@@ -21,8 +21,11 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: perdure-credentials
-stringData:
-  {{- include "perdure.textMap" . | nindent 2 }}
+{{- /* Kubernetes would retain a key that an upgrade removes from `stringData`. */}}
+data:
+  {{- range $name, $value := . }}
+  {{ quote $name }}: {{ include "perdure.text" $value | b64enc | quote }}
+  {{- end }}
 {{- end }}
 {{- if include "perdure.createsServiceAccount" . }}
 ---
