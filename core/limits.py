@@ -129,6 +129,9 @@ COALESCING_RULES_MAX = 1_000
 # Connections and subscriptions share a single register with the cluster's other rules.
 CONNECTIONS_MAX = 100
 SUBSCRIPTIONS_MAX = 1_000
+# Maximum length of a new subscription's topic or table name. Kafka allows 249 characters, and
+# PostgreSQL 63 bytes each for the schema and the table.
+SOURCE_NAME_CHARACTERS_MAX = 255
 # Maximum number and length of a source's client options. Values can be whole certificates.
 SOURCE_OPTIONS_MAX = 200
 SOURCE_OPTION_CHARACTERS_MAX = 64 * KIB
@@ -513,6 +516,9 @@ BULK_SEND_BYTES_MAX = 2 * MIB
 # --- Python SDK ---------------------------------------------------------------------------------
 # Default timeout of client requests that don't wait for a result. It outlasts a failover.
 CLIENT_TIMEOUT_MS = ROUTE_TIMEOUT_MS + 5_000
+# A client resumes a wait by sending its call again, possibly after the batch or the debounced run
+# has finished. This is long enough for a few proxy timeouts and a loss of quorum in between.
+COALESCED_RETENTION_MS_MIN = 10 * 60 * 1000
 # Maximum number of synchronous steps that run concurrently.
 STEP_THREADS_MAX = 64
 # Maximum number of free slots that a worker reports per handler, even if it has no limit.

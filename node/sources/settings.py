@@ -6,7 +6,12 @@ from collections.abc import Mapping
 import msgspec
 
 from perdure.core.errors import BadRequest, SubscriptionInvalid
-from perdure.core.limits import SOURCE_OPTION_CHARACTERS_MAX, SOURCE_OPTIONS_MAX, SOURCE_PENDING_MAX
+from perdure.core.limits import (
+    SOURCE_NAME_CHARACTERS_MAX,
+    SOURCE_OPTION_CHARACTERS_MAX,
+    SOURCE_OPTIONS_MAX,
+    SOURCE_PENDING_MAX,
+)
 from perdure.engine.tables.ruleset import ALL_HANDLERS
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.webhooks.secrets import check_reference, read_secret
@@ -79,6 +84,19 @@ def split_sink(sink: str) -> tuple[str, str]:
     if not (sink.startswith(_SINK) and service and slash and handler) or "/" in handler:
         raise SubscriptionInvalid(f"sink {sink!r}: expected service://SERVICE/HANDLER")
     return service, handler
+
+
+def check_source(source: str) -> None:
+    """Validates the source URL of a new subscription. Stored ones may have longer names.
+
+    Raises:
+        SubscriptionInvalid: The URL is malformed, or its topic or table name is too long.
+    """
+    if (length := len(split_source(source)[2])) > SOURCE_NAME_CHARACTERS_MAX:
+        raise SubscriptionInvalid(
+            f"the name of the topic or table has {length} characters, but the limit is "
+            f"{SOURCE_NAME_CHARACTERS_MAX}"
+        )
 
 
 def check_sink(sink: str, catalogue: Catalogue) -> None:

@@ -29,6 +29,7 @@ from perdure.node.sources.settings import (
     PENDING_MAX,
     check_options,
     check_sink,
+    check_source,
     clean_url,
     redacted,
     redirects,
@@ -294,6 +295,7 @@ async def create_subscription(context: Context, request: Request) -> Response:
     """
     body = request.json(NewSubscription)
     source, sink, options = clean_url(body.source), clean_url(body.sink), body.options or {}
+    check_source(source)
     check_scheme(source)
     if sink == ALL_HANDLERS and not _is_kafka(edits.address_of(source)):
         context.gateway.check_version(WHOLE_OUTBOXES, "subscriptions to a whole table")

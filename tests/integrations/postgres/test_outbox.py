@@ -18,6 +18,8 @@ from tests.integrations.postgres.outbox_node import (
 from tests.support.polling import wait_for
 from tests.system.process.backups import perdure
 
+from perdure.core.limits import SOURCE_NAME_CHARACTERS_MAX
+
 pytestmark = pytest.mark.slow
 
 
@@ -158,3 +160,26 @@ def test_wrong_settings_are_explained(database: Database, node: RunningNode) -> 
     wait_for(reason, lambda found: 'relation "no_table" does not exist' in found)
     refused = node.admin("POST", f"/perdure/subscriptions/{id}/seek", {"to": "end"})
     assert (refused.status, "doesn't support seeking" in refused.json()["message"]) == (400, True)
+
+
+def test_only_new_table_names_are_limited(
+    database: Database, node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    subscribe(node, "Log/note", "a" * SOURCE_NAME_CHARACTERS_MAX)
+    name = "b" * (SOURCE_NAME_CHARACTERS_MAX + 1)
+    body = {"source": f"postgres://main/{name}", "sink": "service://Log/note"}
+    refused = node.admin("POST", "/subscriptions", body)
+    assert (refused.status, "the limit is 255" in refused.json()["message"]) == (400, True)
+
+    with database.connect() as connection:  # PostgreSQL truncates the name
+        connection.execute(f"create table {name} (like perdure_outbox including all)")
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr("perdure.node.sources.settings.SOURCE_NAME_CHARACTERS_MAX", 999)
+            id = subscribe(node, "Log/note", name)
+        for verb in ("pause", "resume"):
+            assert node.admin("POST", f"/perdure/subscriptions/{id}/{verb}").status == 200
+        connection.execute(
+            f"insert into {name} (handler, key, input) values ('Log/note', 'b', '1')"
+        )
+    wait_for(lambda: notes(node, "b") == [1])
+    assert node.admin("DELETE", f"/subscriptions/{id}").status == 202
