@@ -109,6 +109,14 @@ def _outbox_rows(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     }
 
 
+def _outbox_policies(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    return {
+        _name(part.source, part.subscription): part.policy_warning
+        for part in running.sources.parts
+        if part.policy_warning
+    }
+
+
 def _parked(_: NodeComponents, running: RuntimeStatistics) -> Failing:
     counts = Counter[str]()
     for part in running.sources.parts:
@@ -293,6 +301,12 @@ PARTS = {
         _outbox_rows,
         "rows are waiting in {}",
         "register the handlers, or correct or delete the rows. Delivery resumes automatically",
+    ),
+    "outbox policies": Component(
+        _outbox_policies,
+        "rows may be stuck in {}",
+        "make sure that the table's policies let the role select, update and delete every row. "
+        "This clears once rows are delivered and deleted",
     ),
     "parked": Component(
         _parked,

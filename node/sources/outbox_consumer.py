@@ -6,12 +6,15 @@ subscription therefore stays in the rules until it has deleted them, and its suc
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from perdure.engine.tables.ruleset import Subscription
 from perdure.node.sources.consumer_ports import ReadingPorts
 from perdure.node.sources.edits import finish_removal
 from perdure.node.sources.outbox_rows import covers, find_predecessors
 from perdure.node.sources.partition_consumer import PartitionConsumer
 from perdure.node.sources.postgres import SOURCE_PARTITION, PostgresClient
+from perdure.node.sources.statistics import SourcePartitionStatistics
 
 
 class OutboxConsumer(PartitionConsumer):
@@ -22,6 +25,13 @@ class OutboxConsumer(PartitionConsumer):
     ) -> None:
         super().__init__(id, subscription, SOURCE_PARTITION, client, ports)
         self._database = client
+
+    def statistics(self) -> SourcePartitionStatistics:
+        statistics = super().statistics()
+        if statistics.waits_for:  # no rows would be delivered, whatever the policies
+            return statistics
+        warning = self._database.row_security.warning()
+        return replace(statistics, waits_for=warning, policy_warning=warning)
 
     async def _read(self) -> None:
         if not self._subscription.is_removed:

@@ -17,9 +17,10 @@ from perdure.core.task_set import TaskSet
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceUnavailable
 from perdure.node.sources.outbox_records import Row, read_row
-from perdure.node.sources.postgres_pool import POSTGRES_REQUEST_MS, MissingTable
+from perdure.node.sources.postgres_policies import RowSecurity
+from perdure.node.sources.postgres_pool import POSTGRES_REQUEST_MS, MissingTable, read_secrets
 from perdure.node.sources.postgres_table import Candidate, OutboxTable, RowId
-from perdure.node.sources.settings import revealed, split_sink, split_source
+from perdure.node.sources.settings import split_sink, split_source
 
 T = TypeVar("T")
 
@@ -80,11 +81,10 @@ class PostgresClient:
 
     def __init__(self, id: str, subscription: Subscription, connection: Connection) -> None:
         check_installed()
-        try:
-            properties = revealed(connection.properties)
-        except ValueError as error:
-            raise SourceUnavailable(f"invalid client settings: {error}") from error
-        self._properties = {"application_name": "perdure", **properties}
+        read_secrets(connection.properties)  # a node reports a missing one before it has to read
+        # Shared by successive readers, so that a lost connection doesn't bring back a warning.
+        self.row_security = RowSecurity()
+        self._properties = {"application_name": "perdure", **connection.properties}
         self._table = split_source(subscription.source)[2]
         self._handler = "/".join(split_sink(subscription.sink))
         self._closing = TaskSet()
@@ -132,7 +132,7 @@ class PostgresClient:
         await asyncio.gather(*self._closing)
 
     def _open_table(self) -> OutboxTable:
-        return OutboxTable(self._table, self._properties)
+        return OutboxTable(self._table, self._properties, self.row_security)
 
 
 class Outbox:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from perdure.core.task_set import TaskSet, cancel_and_wait
 from perdure.node.sources.interface import SourceUnavailable
+from perdure.node.sources.settings import revealed
 
 if TYPE_CHECKING:  # an optional dependency, imported lazily
     from psycopg import AsyncConnection, Error
@@ -24,6 +25,8 @@ POSTGRES_QUERIES_MAX = 3
 POSTGRES_QUERIES_PER_TABLE_MAX = 2
 CHANNEL = "perdure_outbox"
 """The LISTEN/NOTIFY channel that announces new rows."""
+_IS_READ_ONLY = "select current_setting('transaction_read_only')::boolean"
+_READ_ONLY = "the server is read-only, but an outbox must be read from the primary"
 
 # Connections are bound to an event loop, and each node has its own.
 _Key = tuple[asyncio.AbstractEventLoop, tuple[tuple[str, str], ...]]
@@ -38,6 +41,18 @@ class MissingTable(SourceUnavailable):
     """The table doesn't exist."""
 
 
+class _ReadOnly(SourceUnavailable):
+    """The server doesn't accept writes."""
+
+
+def read_secrets(properties: dict[str, str]) -> dict[str, str]:
+    """Resolves ``env:`` and ``file:`` references, or raises ``SourceUnavailable``."""
+    try:
+        return revealed(properties)
+    except ValueError as error:
+        raise SourceUnavailable(f"invalid client settings: {error}") from error
+
+
 class ConnectionPool:
     """Connections with the same properties, which stay open until their last user leaves."""
 
@@ -45,6 +60,8 @@ class ConnectionPool:
         self._key = key
         self._users: list[asyncio.Event] = []
         self._idle: list[AsyncConnection[Any]] = []
+        # Connections that were in use when this last increased aren't reused.
+        self._generation = 0
         self._slots = asyncio.Semaphore(POSTGRES_QUERIES_MAX)
         self._table_slots = defaultdict[str, asyncio.Semaphore](
             lambda: asyncio.Semaphore(POSTGRES_QUERIES_PER_TABLE_MAX)
@@ -88,6 +105,12 @@ class ConnectionPool:
         if self._problem:
             raise SourceUnavailable(self._problem)
 
+    async def check_writable(self, table: str) -> None:
+        """Disconnects and raises ``SourceUnavailable`` if the server has become read-only."""
+        if await self.query(table, _IS_READ_ONLY, ()) == [(True,)]:
+            await self._disconnect()
+            raise _ReadOnly(_READ_ONLY)
+
     async def query(
         self, table: str, statement: str, values: tuple[object, ...]
     ) -> list[tuple[Any, ...]]:
@@ -100,35 +123,46 @@ class ConnectionPool:
 
         async with self._table_slots[table], self._slots:
             connection = self._idle.pop() if self._idle else await self._connect()
-            query = asyncio.create_task(_execute(connection, statement, values))
-            is_reusable = False
+            generation = self._generation
             try:
-                await asyncio.wait((query,), timeout=POSTGRES_REQUEST_MS / 1000)
-                if not query.done():
-                    raise SourceUnavailable("the database query timed out")
-                is_reusable = connection.info.transaction_status == TransactionStatus.IDLE
-                return query.result()
+                return await _execute_in_time(connection, statement, values)
+            except _ReadOnly:
+                await self._disconnect()
+                raise
             finally:
-                if is_reusable:
+                is_idle = connection.info.transaction_status == TransactionStatus.IDLE
+                if is_idle and generation == self._generation:
                     self._idle.append(connection)
                 else:
-                    await _discard(connection, query)
+                    await connection.close()
 
     async def _connect(self) -> "AsyncConnection[Any]":
-        from psycopg import AsyncConnection, Error
+        """Connects to the first server that accepts writes, with the current password."""
+        from psycopg import Error
+        from psycopg.conninfo import conninfo_attempts_async
 
-        properties: dict[str, Any] = dict(self._key[1])
+        properties = read_secrets(dict(self._key[1]))
+        # libpq would rely on the server's greeting, of which PgBouncer sends an outdated copy.
+        if properties.get("target_session_attrs") in ("read-write", "primary"):
+            properties["target_session_attrs"] = "any"
+        reasons: list[str] = []
         try:
-            return await AsyncConnection.connect(
-                autocommit=True,
-                prepare_threshold=None,
-                client_encoding="utf8",
-                connect_timeout=POSTGRES_REQUEST_MS // 1000,
-                **properties,
-            )
+            for attempt in await conninfo_attempts_async({**properties}):
+                try:
+                    return await _connect_writable(attempt)
+                except SourceUnavailable as error:
+                    reasons.append(str(error))
         except (Error, UnicodeError) as error:  # the latter is for a malformed host name
-            reason = _text(error) if isinstance(error, Error) else error
-            raise SourceUnavailable(f"the database can't be reached: {reason}") from error
+            reasons.append(_text(error) if isinstance(error, Error) else str(error))
+        raise SourceUnavailable(f"the database can't be reached: {'; '.join(reasons)}")
+
+    async def _disconnect(self) -> None:
+        """Gives up all connections, so that their replacements look for the primary again."""
+        self._generation += 1
+        if self._has_tried.is_set() and not self._problem:  # otherwise, it isn't connected
+            self._problem = _READ_ONLY
+            self._listener.cancel()
+        await self._close_idle()
 
     async def _listen(self) -> None:
         """Wakes the users on each notification, until the connection is lost."""
@@ -162,6 +196,49 @@ class ConnectionPool:
             await self._idle.pop().close()
 
 
+async def _connect_writable(properties: dict[str, Any]) -> "AsyncConnection[Any]":
+    """Connects to a single server. Raises ``SourceUnavailable`` unless it accepts writes."""
+    from psycopg import AsyncConnection, Error
+
+    try:
+        connection = await AsyncConnection.connect(
+            autocommit=True,
+            prepare_threshold=None,
+            client_encoding="utf8",
+            connect_timeout=POSTGRES_REQUEST_MS // 1000,
+            **properties,
+        )
+    except Error as error:
+        raise SourceUnavailable(_text(error)) from error
+    address = ":".join(filter(None, (connection.info.host, properties.get("port"))))
+    try:
+        if await _execute_in_time(connection, _IS_READ_ONLY, ()) == [(True,)]:
+            raise _ReadOnly(_READ_ONLY)
+    except SourceUnavailable as error:
+        await connection.close()
+        raise SourceUnavailable(f"{address}: {error}") from error
+    return connection
+
+
+async def _execute_in_time(
+    connection: "AsyncConnection[Any]", statement: str, values: tuple[object, ...]
+) -> list[tuple[Any, ...]]:
+    """Runs a statement with a timeout, and closes the connection if it can't be reused."""
+    from psycopg.pq import TransactionStatus
+
+    query = asyncio.create_task(_execute(connection, statement, values))
+    is_reusable = False
+    try:
+        await asyncio.wait((query,), timeout=POSTGRES_REQUEST_MS / 1000)
+        if not query.done():
+            raise SourceUnavailable("the database query timed out")
+        is_reusable = connection.info.transaction_status == TransactionStatus.IDLE
+        return query.result()
+    finally:
+        if not is_reusable:
+            await _discard(connection, query)
+
+
 async def _discard(connection: "AsyncConnection[Any]", query: asyncio.Task[Any]) -> None:
     """Cancels a query and closes its connection, where a late cancellation could hit another."""
     try:
@@ -176,7 +253,7 @@ async def _execute(
     connection: "AsyncConnection[Any]", statement: str, values: tuple[object, ...]
 ) -> list[tuple[Any, ...]]:
     from psycopg import DataError, Error
-    from psycopg.errors import UndefinedTable
+    from psycopg.errors import ReadOnlySqlTransaction, UndefinedTable
 
     try:
         cursor = await connection.execute(statement.encode(), values)
@@ -184,6 +261,8 @@ async def _execute(
     except Error as error:
         if isinstance(error, DataError):
             raise UnreadableValue(_text(error)) from error
+        if isinstance(error, ReadOnlySqlTransaction):
+            raise _ReadOnly(_READ_ONLY) from error
         kind = MissingTable if isinstance(error, UndefinedTable) else SourceUnavailable
         raise kind(f"the database query failed: {_text(error)}") from error
 

@@ -6,12 +6,13 @@ as integers, because date formats depend on the database's settings.
 """
 
 import asyncio
+import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from perdure.core.limits import KEY_BYTES_MAX
-from perdure.node.sources.interface import SourceUnavailable
 from perdure.node.sources.outbox_records import Row
+from perdure.node.sources.postgres_policies import NO_ROW_SECURITY, Policy, RowSecurity
 from perdure.node.sources.postgres_pool import ConnectionPool, UnreadableValue
 
 # Counting stops at this many rows for each handler, and at this many handlers.
@@ -19,8 +20,10 @@ POSTGRES_COUNTED_MAX = 100_000
 POSTGRES_COUNTED_HANDLERS_MAX = 2_000
 # How many of an object's rows are searched for keys that aren't waiting for a blocked handler.
 POSTGRES_LOOKAHEAD_MAX = 100_000
-# How often an idle reader checks that the table's rows aren't hidden from it.
-POSTGRES_VISIBILITY_MS = 10_000
+# How often a reader checks that the server accepts writes, and which policies apply. A busy reader
+# checks more often, so that its deliveries are credited to the right policies.
+POSTGRES_CHECK_IDLE_MS = 10_000
+POSTGRES_CHECK_BUSY_MS = 500
 
 _YEAR_10000_S = 253_402_300_800
 _TIME = (
@@ -62,7 +65,7 @@ class OutboxTable:
     Methods with a ``skipped`` argument ignore the rows with those IDs.
     """
 
-    def __init__(self, name: str, properties: dict[str, str]) -> None:
+    def __init__(self, name: str, properties: dict[str, str], security: RowSecurity) -> None:
         # Set when rows may have been inserted, or the connection has been lost.
         self.news = asyncio.Event()
         self._pool = ConnectionPool.join(properties, self.news)
@@ -78,10 +81,12 @@ class OutboxTable:
         self._oldest = f"{ordered} limit %s"
         # If the planner saw a large limit, it would read and sort all of the handler's rows.
         self._many_oldest = f"{ordered} limit (select %s::bigint)"
-        self._visibility_due_at = 0.0
+        self._security = security
+        self._checked_at = -math.inf
 
     async def connect(self) -> None:
         await self._pool.listen()
+        await self._check_access(POSTGRES_CHECK_IDLE_MS)
 
     def check_connected(self) -> None:
         self._pool.check_listening()
@@ -98,8 +103,7 @@ class OutboxTable:
             f"lateral (select id {self._oldest}) as oldest order by id",
             (handlers, skipped, count_max),
         )
-        if not rows:
-            await self._check_visibility()
+        await self._check_access(POSTGRES_CHECK_BUSY_MS if rows else POSTGRES_CHECK_IDLE_MS)
         return [Candidate(*row) for row in rows]
 
     async def find_unblocked(
@@ -153,6 +157,7 @@ class OutboxTable:
             "select id, us from present where id not in (select id from deleted)",
             ([row.id for row in rows], [row.created_us for row in rows]),
         )
+        self._security.on_result("delete", [row.id for row in rows], [id for id, _ in remaining])
         return [RowId(*row) for row in remaining]
 
     async def count(self, handler: str, skipped: list[int]) -> int:
@@ -176,25 +181,30 @@ class OutboxTable:
         )
         return {name.decode(errors="backslashreplace"): count for name, count in rows if count}
 
-    async def _check_visibility(self) -> None:
-        """Raises ``SourceUnavailable`` if row-level security makes the table look empty."""
+    async def _check_access(self, interval_ms: int) -> None:
+        """Looks for conditions under which queries succeed but miss rows, once per interval."""
         now = asyncio.get_running_loop().time()
-        if now < self._visibility_due_at:
+        if now < self._checked_at + interval_ms / 1000:
             return
-        roles = await self._query(
-            "select current_user::text from to_regclass(%s) as outbox(oid) "
-            "where row_security_active(outbox.oid) and not exists ("
-            "select from pg_policy, unnest(polroles) as roles(oid) where polrelid = outbox.oid "
-            "and polpermissive and polcmd in ('*', 'r') "
-            "and case roles.oid when 0 then true else pg_has_role(roles.oid, 'usage') end)",
+        await self._pool.check_writable(self._name)
+        # If row-level security applies but no policy does, the join yields one row with nulls.
+        rows = await self._query(
+            "select current_user::text, polcmd::text, polpermissive, "
+            f"{_raw('pg_get_expr(polqual, polrelid)')} from to_regclass(%s) as outbox(oid) "
+            "left join pg_policy on polrelid = outbox.oid and polqual is not null and exists ("
+            "select from unnest(polroles) as roles(oid) "
+            "where case roles.oid when 0 then true else pg_has_role(roles.oid, 'usage') end) "
+            "where row_security_active(outbox.oid)",
             (self._name.replace("%%", "%"),),
         )
-        if roles:
-            raise SourceUnavailable(
-                f"row-level security hides every row from the role {roles[0][0]!r}: create a "
-                "policy that lets it select, update and delete them"
-            )
-        self._visibility_due_at = now + POSTGRES_VISIBILITY_MS / 1000
+        security = self._security
+        if rows:
+            security.set_policies(rows[0][0], (Policy(*row[1:]) for row in rows if row[1]))
+        else:
+            security.set_policies("", NO_ROW_SECURITY)
+        if security.withheld_id is not None and not await self.outline([security.withheld_id]):
+            security.withheld_id = None
+        self._checked_at = now
 
     async def _fetch(self, candidates: Sequence[Candidate], texts: Sequence[str]) -> list[Row]:
         rows = await self._query(
@@ -203,6 +213,7 @@ class OutboxTable:
             ([each.id for each in candidates],),
         )
         handlers = {each.id: each.handler for each in candidates}
+        self._security.on_result("update", handlers, handlers.keys() - {row[1] for row in rows})
         return [Row(*columns) for handler, *columns in rows if handlers[columns[0]] == handler]
 
     async def _query(self, statement: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:

@@ -26,6 +26,8 @@ class SourcePartitionStatistics(msgspec.Struct, frozen=True):
     # handlers' rows need an operator.
     unregistered_count: int | None = None
     handler_problems: str = ""
+    # For an outbox: why row-level security may be holding rows back.
+    policy_warning: str = ""
 
 
 class SourceStatistics(msgspec.Struct, frozen=True):

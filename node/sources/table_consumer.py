@@ -82,9 +82,10 @@ class TableConsumer(OutboxConsumer):
             for name in backlog
             if name in self._lanes and (count := self._pending(name)) >= self._options.pending_max
         ]
+        warnings = [statistics.policy_warning] if statistics.policy_warning else []
         return replace(
             statistics,
-            waits_for=statistics.waits_for or _summarize(problems + delays),
+            waits_for=self._waits_for or _summarize(warnings + problems + delays),
             lag=None if self._backlog is None else sum(backlog.values()),
             unregistered_count=sum(unregistered.values()),
             handler_problems=_summarize(problems),

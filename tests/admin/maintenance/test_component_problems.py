@@ -25,6 +25,7 @@ from perdure.core.limits import LONG_JOURNAL_ENTRIES
 from perdure.core.worker_group import WorkerGroup
 from perdure.core.worker_process import WorkerFailed
 from perdure.node.config.model import Config
+from perdure.node.sources.postgres_policies import Policy
 from perdure.node.workers.connections import WorkerInfo
 from perdure.proto.worker_slots import WorkerStatus
 from perdure.server.local_workers import HandlerOptions, LocalWorkers
@@ -48,7 +49,7 @@ _WITHOUT = {
 _FOLDERS = {
     "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),
     "invoker": ("long journals", "slow queues"),
-    "sources": ("sources", "paused sources", "outbox rows", "parked"),
+    "sources": ("sources", "paused sources", "outbox rows", "outbox policies", "parked"),
     "webhooks": ("hooks", "webhooks", "webhook keys"),
     "schedules": ("schedules",),
     "streams": ("stream workers",),
@@ -149,6 +150,17 @@ def break_outbox_rows(node: RunningNode, port: int) -> str:
     wanted = {"source": "postgres://jobs/jobs", "sink": "service://*/*"}
     assert node.admin("POST", "/subscriptions", wanted).status == 201
     return "rows are waiting in postgres://jobs/jobs"
+
+
+def break_outbox_policies(node: RunningNode, port: int) -> str:
+    """Stands in for a database. tests/integrations/postgres has real policies."""
+    outbox = MemoryOutbox()
+    outbox.row_security.set_policies("ada", [Policy("*", True, b"(tenant = 1)")])
+    replace_source(node, "postgres://crm/mail", outbox)
+    put(node, "/perdure/databases/crm", {"properties": {"host": "127.0.0.1", "port": str(port)}})
+    wanted = {"source": "postgres://crm/mail", "sink": "service://*/*"}
+    assert node.admin("POST", "/subscriptions", wanted).status == 201
+    return "rows may be stuck in postgres://crm/mail"
 
 
 def break_parked(node: RunningNode, port: int) -> str:
@@ -354,6 +366,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "sources": break_sources,
     "paused sources": break_paused_sources,
     "outbox rows": break_outbox_rows,
+    "outbox policies": break_outbox_policies,
     "parked": break_parked,
     "hooks": break_hooks,
     "webhooks": break_webhooks,

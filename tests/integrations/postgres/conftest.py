@@ -34,3 +34,11 @@ def node(
     set_up(node, database, service)
     yield node
     node.stop()
+
+
+@pytest.fixture
+def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("perdure.node.sources.postgres.POSTGRES_POLL_MS", 20)
+    monkeypatch.setattr("perdure.node.sources.table_consumer.POSTGRES_POLL_MS", 20)
+    monkeypatch.setattr("perdure.node.sources.postgres_table.POSTGRES_CHECK_IDLE_MS", 0)
+    monkeypatch.setattr("perdure.node.sources.postgres_table.POSTGRES_CHECK_BUSY_MS", 0)

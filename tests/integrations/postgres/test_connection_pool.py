@@ -13,6 +13,7 @@ from tests.support.polling import until
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.sources import postgres_pool
 from perdure.node.sources.interface import SourceUnavailable
+from perdure.node.sources.postgres_policies import RowSecurity
 from perdure.node.sources.postgres_table import OutboxTable, RowId
 
 pytestmark = pytest.mark.slow
@@ -23,7 +24,8 @@ TABLE = "perdure_outbox"
 @asynccontextmanager
 async def open_tables(database: Database, *names: str) -> AsyncIterator[list[OutboxTable]]:
     tables = [
-        OutboxTable(name, database.properties | {"application_name": "pool"}) for name in names
+        OutboxTable(name, database.properties | {"application_name": "pool"}, RowSecurity())
+        for name in names
     ]
     try:
         await asyncio.gather(*(table.connect() for table in tables))
@@ -116,7 +118,7 @@ def test_queries_do_not_scan_another_handlers_backlog(database: Database) -> Non
 @pytest.mark.parametrize("grantee", ["public", "restricted"])
 def test_rows_hidden_by_row_level_security_are_reported(database: Database, grantee) -> None:
     async def main() -> None:
-        table = OutboxTable("Secured%", database.properties | {"user": "restricted"})
+        table = OutboxTable("Secured%", database.properties | {"user": "restricted"}, RowSecurity())
         try:
             with pytest.raises(SourceUnavailable, match=r"row-level security.*'restricted'"):
                 await table.find_oldest(["Mail/send"], [], 1)

@@ -8,6 +8,7 @@ from perdure.core.task_set import TaskSet
 from perdure.node.sources.interface import SourceUnavailable
 from perdure.node.sources.outbox_records import Row
 from perdure.node.sources.postgres import PostgresClient
+from perdure.node.sources.postgres_policies import RowSecurity
 from perdure.node.sources.postgres_table import Candidate, Outline, RowId
 
 
@@ -19,6 +20,7 @@ class MemoryOutbox:
         self.rows: dict[int, tuple[str, Row]] = {}
         self.locked: set[int] = set()
         self.last_id = 0
+        self.row_security = RowSecurity()
         # The probability that a query fails, and that a deletion does.
         self.failure_rate = self.deletion_failure_rate = 0.0
         self.readers: list[asyncio.Event] = []
@@ -39,6 +41,7 @@ class MemoryOutbox:
 class _Client(PostgresClient):
     def __init__(self, outbox: MemoryOutbox, handler: str) -> None:
         self._outbox, self._handler, self._closing = outbox, handler, TaskSet()
+        self.row_security = outbox.row_security
 
     def _open_table(self):
         return _Table(self._outbox)
