@@ -3,15 +3,14 @@
 import asyncio
 import smtplib
 import socket
-import struct
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import httpx
 import psycopg
 import pytest
 import requests
+from tests.support.broken_connections import provoke
 
 from perdure.sdk.steps.lost_responses import is_response_lost
 
@@ -51,23 +50,6 @@ def use_psycopg(port):
 
 
 HTTP_CLIENTS = [use_urllib, use_requests, use_httpx, use_async_httpx]
-
-
-def provoke(client, ending):
-    with ThreadPoolExecutor(1) as pool, socket.socket() as server:
-        server.bind(("127.0.0.1", 0))
-        server.settimeout(30)
-        if ending == "refuse":
-            return pool.submit(client, server.getsockname()[1]).exception()
-        server.listen()
-        request = pool.submit(client, server.getsockname()[1])
-        with server.accept()[0] as connection:
-            connection.recv(65536)
-            if ending == "reset":
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            elif ending == "truncate":
-                connection.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\npa")
-        return request.exception()
 
 
 @pytest.mark.parametrize("client", [*HTTP_CLIENTS, use_smtplib, use_psycopg])
