@@ -39,5 +39,5 @@ def find_sqlstate(error: BaseException) -> str | None:
 def wrong_connection(db: object) -> TypeError:
     return TypeError(
         "an outbox needs the SQLAlchemy session or connection, or the psycopg 3 connection, that "
-        f"holds your transaction, but got {type(db).__module__}.{type(db).__qualname__}"
+        f"holds your transaction, but got {db.__class__.__module__}.{db.__class__.__qualname__}"
     )

@@ -5,6 +5,7 @@ from types import CoroutineType
 from typing import Any
 
 from perdure.sdk.outbox.connections import Work, wrong_connection
+from perdure.sdk.steps.once.proxies import find_library
 
 
 def run_on(db: object, caller: str, work: Work) -> Any:
@@ -15,10 +16,9 @@ def run_on(db: object, caller: str, work: Work) -> Any:
     Raises:
         TypeError: ``db`` isn't a supported session or connection.
     """
-    for kind in type(db).__mro__:
-        if (library := kind.__module__.partition(".")[0]) in ("sqlalchemy", "psycopg"):
-            result = import_module(f"perdure.sdk.outbox.{library}").run_on(db, work)
-            if isinstance(result, CoroutineType):
-                result.__qualname__ = caller
-            return result
-    raise wrong_connection(db)
+    if (library := find_library(db, ("sqlalchemy", "psycopg"))) is None:
+        raise wrong_connection(db)
+    result = import_module(f"perdure.sdk.outbox.{library}").run_on(db, work)
+    if isinstance(result, CoroutineType):
+        result.__qualname__ = caller
+    return result

@@ -16,8 +16,8 @@ class PsycopgConnection:
     dialect = "postgresql"
 
     def __init__(self, connection: Any) -> None:
-        self.connection = connection
         self._database = PsycopgDatabase(connection, "outbox", is_step=False)
+        self.connection = self._database.connection
 
     async def is_autocommit(self) -> bool:
         if not self.connection.autocommit:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from perdure.sdk.steps.once.database import Database, Refused
 from perdure.sdk.steps.once.guard import ELSEWHERE, current_guard
+from perdure.sdk.steps.once.proxies import find_library
 
 T = TypeVar("T")
 Connect = Callable[[], Any]
@@ -77,14 +78,14 @@ class Opener(NamedTuple):
     async def _open(self, stack: AsyncExitStack) -> Database:
         made = self.connect()
         if self.is_async:
-            if not hasattr(made, "__aenter__") and inspect.isawaitable(made):
+            if not _is_async_context(made) and inspect.isawaitable(made):
                 made = await made
-            if not hasattr(made, "__aenter__"):
+            if not _is_async_context(made):
                 self._refuse(made, _SUPPORTED if _find_adapter(made) is None else _NEEDS_ASYNC)
             opened = await stack.enter_async_context(made)
         else:
-            if not hasattr(made, "__enter__"):
-                is_async = hasattr(made, "__aenter__") or inspect.isawaitable(made)
+            if not _is_sync_context(made):
+                is_async = _is_async_context(made) or inspect.isawaitable(made)
                 self._refuse(made, _NEEDS_SYNC if is_async else _SUPPORTED)
             adapter = _find_adapter(made)
             opened = stack.enter_context(made if adapter is None else adapter.enter(made))
@@ -151,8 +152,8 @@ def run_like(connect: Connect, name: str, work: Callable[[Opener], Coroutine[Any
     returns a coroutine for the caller to await.
     """
     first = [connect()]
-    is_async = not hasattr(first[0], "__enter__") and (
-        hasattr(first[0], "__aenter__") or inspect.isawaitable(first[0])
+    is_async = not _is_sync_context(first[0]) and (
+        _is_async_context(first[0]) or inspect.isawaitable(first[0])
     )
     running = work(Opener(lambda: first.pop() if first else connect(), name, is_async))
     return running if is_async else run_blocking(running)
@@ -163,6 +164,14 @@ def _find_adapter(made: Any) -> Any:
 
     Returns None if that library isn't supported.
     """
-    libraries = (kind.__module__.partition(".")[0] for kind in type(made).__mro__)
-    place = next((_ADAPTERS[each] for each in libraries if each in _ADAPTERS), None)
-    return import_module(place) if place is not None else None
+    library = find_library(made, _ADAPTERS)
+    return import_module(_ADAPTERS[library]) if library is not None else None
+
+
+def _is_sync_context(made: Any) -> bool:
+    # A proxy may define both kinds of methods, whatever it wraps.
+    return hasattr(made.__class__, "__enter__")
+
+
+def _is_async_context(made: Any) -> bool:
+    return hasattr(made.__class__, "__aenter__")

@@ -11,6 +11,7 @@ from psycopg.rows import tuple_row
 
 from perdure.sdk.steps.once.database import Database, Result, fill, resolve
 from perdure.sdk.steps.once.guard import Guard
+from perdure.sdk.steps.once.proxies import unwrap
 from perdure.sdk.steps.once.statements import to_text
 
 _ENDED = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
@@ -25,7 +26,7 @@ class PsycopgDatabase(Database):
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
         self.arguments = (opened,)
-        self.connection = opened
+        self.connection = unwrap(opened, "fileno")
         self._block = AsyncExitStack()
 
     async def begin(self) -> None:

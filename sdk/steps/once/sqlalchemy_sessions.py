@@ -10,13 +10,14 @@ import sqlalchemy as sa
 from sqlalchemy.orm import scoped_session
 
 from perdure.sdk.steps.once.database import Result
+from perdure.sdk.steps.once.proxies import unwrap
 
 
 def unscoped(opened: Any) -> Any:
-    """Returns a scoped session's current session, and any other value unchanged."""
+    """Returns the session or connection behind a scoped session or a proxy, or else ``opened``."""
     extension = sys.modules.get("sqlalchemy.ext.asyncio")  # it can't be imported without greenlet
     kinds = (scoped_session, extension.async_scoped_session) if extension else (scoped_session,)
-    return opened() if isinstance(opened, kinds) else opened
+    return unwrap(opened.registry() if isinstance(opened, kinds) else opened, "in_transaction")
 
 
 def find_bind(session: Any, table: str) -> Any:

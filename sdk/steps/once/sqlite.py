@@ -8,6 +8,7 @@ from typing import Any
 
 from perdure.sdk.steps.once.database import Database, Refused, Result, fill
 from perdure.sdk.steps.once.guard import CONTROLS, Guard
+from perdure.sdk.steps.once.proxies import unwrap
 
 _LEGACY_CONTROL = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 
@@ -23,7 +24,7 @@ class SqliteDatabase(Database):
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
         self.arguments = (opened,)
-        self.connection = opened
+        self.connection = unwrap(opened, "set_authorizer")
         self._modes: dict[str, Any] = {}
 
     def begin(self) -> None:
@@ -69,7 +70,8 @@ def find_class(opened: Any, is_async: bool) -> type[Database] | None:
 
 
 def enter(connection: Any) -> Any:
-    return closing(connection)
+    # The connection behind Werkzeug's `LocalProxy` belongs to its context, which will reuse it.
+    return connection if hasattr(connection, "_get_current_object") else closing(connection)
 
 
 def begin_writing(database: Database, connection: Any) -> None:

@@ -319,7 +319,7 @@ def is_async(driver: str) -> bool:
 
 
 async def enter(stack: AsyncExitStack, context: Any) -> Any:
-    if hasattr(context, "__aenter__"):
+    if hasattr(context.__class__, "__aenter__"):
         return await stack.enter_async_context(context)
     return stack.enter_context(context)
 
