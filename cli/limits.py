@@ -6,6 +6,7 @@ from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
 from perdure.cli.output import emit_facts, emit_rows, print_message
 from perdure.core.left_out import NEW_LIMIT_NOTICE
+from perdure.core.pool_names import as_name, split_pattern, unquote_part
 
 _PATH = "/perdure/limits"
 _MEMBERS = f"{_PATH}/members"
@@ -174,7 +175,8 @@ def list_(context: CliContext) -> None:
 def show(context: CliContext, pool: str | None) -> None:
     """Show how many invocations are running and waiting in each pool, and why.
 
-    To show a single pool, pass a scope or `@name` as POOL.
+    To show a single pool, pass its name as POOL, such as `acme`, `@model` or `@model/acme`. The
+    pools nested in it are shown too.
     """
     document = context.client.get(_PATH, {"scope": pool} if pool is not None else None)
     pools = rows_of(document, "pools")
@@ -184,7 +186,7 @@ def show(context: CliContext, pool: str | None) -> None:
             emit_facts([("running", "nothing in this pool" if pool else "nothing in any pool")])
             return
         emit_rows(
-            pools,
+            [_with_typed_names(row, pool or "") for row in pools],
             {
                 "POOL": "pool",
                 "RUNNING": "running",
@@ -310,6 +312,16 @@ def remove(context: CliContext, pattern: str) -> None:
     """
     context.client.request("DELETE", _PATH, query={"pattern": pattern})
     context.emit({"removed": pattern}, lambda: click.echo(f"removed {pattern}"))
+
+
+def _with_typed_names(row: Document, pool: str) -> Document:
+    """Replaces the hashes in a pool's row with the values that the user typed in ``pool``."""
+    typed = {as_name(unquote_part(part)): part for part in split_pattern(pool)[1:] if part != "*"}
+    return row | {
+        field: "/".join(typed.get(name, name) for name in str(row[field]).split("/"))
+        for field in ("pool", "rule", "waits_for")
+        if field in row
+    }
 
 
 def _warn_about_input(template: str, shared: str) -> None:

@@ -33,8 +33,9 @@ def encode_rule(pattern: str, options: LimitOptions) -> bytes:
     """
     # Imported lazily, because most tests never need the admin API.
     from perdure.admin.api.flow_control.limit_json import LimitRule, rule_from
+    from perdure.admin.api.invocations.pool_patterns import hash_pattern
     from perdure.node.ruleset.register import Ruleset
-    from perdure.node.ruleset.rules import RuleChange, parse_pattern, put_rules
+    from perdure.node.ruleset.rules import RuleChange, put_rules
 
     known = LimitOptions.__annotations__
     if unknown := sorted(options.keys() - known.keys()):
@@ -44,7 +45,7 @@ def encode_rule(pattern: str, options: LimitOptions) -> bytes:
     except msgspec.ValidationError as error:
         raise TypeError(f"invalid limit for {pattern!r}: {error}") from None
     try:
-        change = RuleChange(pattern=parse_pattern(pattern), rule=rule_from(rule))
+        change = RuleChange(pattern=hash_pattern(pattern), rule=rule_from(rule))
         put_rules(Ruleset(), [change], 0)
     except PerdureError as error:
         raise ValueError(f"invalid limit for {pattern!r}: {error.message}") from None

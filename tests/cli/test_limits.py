@@ -4,6 +4,7 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
 
 from perdure.cli import exit_codes
+from perdure.core.pool_names import as_name
 
 RULE = {
     "pattern": "acme/*",
@@ -89,3 +90,11 @@ def test_handlers_join_and_leave_a_pool(terminal: Terminal, admin: FakeAdminServ
     left = "/perdure/limits/members?handlers=Agent%2F%2A&pool=%40ai"
     admin.documents["DELETE", left] = (204, None)
     assert "Agent/* left @ai" in terminal.type("limits", "leave", "Agent/*", "@ai", *address).out
+
+
+def test_hashed_pool_is_shown_as_typed(terminal: Terminal, admin: FakeAdminServer) -> None:
+    pools = [{"pool": f"@ai/{as_name('a@b')}", "running": 1, "waiting": 0}]
+    admin.documents["GET", "/perdure/limits?scope=%40ai%2Fa%40b"] = (200, {"pools": pools})
+    words = ("limits", "show", "@ai/a@b", "--admin-url", admin.url)
+    assert terminal.type(*words).table[1][0] == "@ai/a@b"
+    assert terminal.type(*words, "--json").json["pools"] == pools

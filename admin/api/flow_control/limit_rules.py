@@ -11,13 +11,13 @@ from msgspec import UNSET
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, given
 from perdure.admin.api.http.requests import Request
+from perdure.admin.api.invocations.pool_patterns import resolve_pattern
 from perdure.engine.commands.apply_version import FLOW_CONTROL
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.access.permissions import Permission
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.rules import (
     RuleChange,
-    parse_pattern,
     put_rules,
     remove_rules,
     version_of_rule,
@@ -87,7 +87,7 @@ class RuleToRemove(msgspec.Struct):
 async def put_limit_rules(context: Context, request: Request) -> list[StoredRule]:
     """Create or replace several rules atomically."""
     updates = request.json(list[RuleToPut])
-    patterns = [parse_pattern(each.pattern) for each in updates]
+    patterns = [resolve_pattern(context, each.pattern) for each in updates]
     version = max((version_of_rule(each, Rule()) for each in patterns), default=FLOW_CONTROL)
     context.gateway.check_version(version, FEATURE)
     now_ms = context.clock.now_ms()
@@ -114,7 +114,7 @@ async def put_limit_rules(context: Context, request: Request) -> list[StoredRule
 async def delete_rules(context: Context, request: Request) -> list[str]:
     """Remove several rules atomically, and return the patterns that existed."""
     removals = [
-        (parse_pattern(removal.pattern), removal.expected_version)
+        (resolve_pattern(context, removal.pattern), removal.expected_version)
         for removal in request.json(list[RuleToRemove])
     ]
     removed: list[str] = []

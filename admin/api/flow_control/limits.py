@@ -24,21 +24,22 @@ from perdure.admin.api.http.forwarding import by_partition_parameter
 from perdure.admin.api.http.json_types import Count, Given, Json, Time, format_time, given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
-from perdure.admin.api.http.scatter import query_partitions
+from perdure.admin.api.http.scatter import PartitionResults, query_partitions
 from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.invocations.pool_patterns import resolve_pattern
 from perdure.core.errors import Conflict, NotFound
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import partition_of
+from perdure.core.pool_names import split_pattern
 from perdure.engine.pools.rules import find_rule
 from perdure.engine.pools.saturation import find_closed
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import Pool, is_pool, root_of
+from perdure.engine.tables.pools import Pool, is_pool
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.access.permissions import Permission
 from perdure.node.config.declared_limits import declared_rules
 from perdure.node.ruleset.rules import (
     RuleChange,
-    parse_pattern,
     put_rules,
     remove_rules,
     version_of_rule,
@@ -49,7 +50,7 @@ POOLS_SHOWN_MAX = 1_000
 
 
 _LISTED_AT = "/perdure/limits"
-SCOPE = parameters.text("scope", "Return only this scope or shared pool.")
+SCOPE = parameters.text("scope", "Return only this pool, such as `@model/acme`, and its children.")
 PATTERN = parameters.text("pattern", "The rule's pattern.")
 ROUTES = Routes("limits")
 
@@ -92,21 +93,27 @@ class LimitsInUse(msgspec.Struct, kw_only=True):
 
 
 @ROUTES.add(
-    "GET", _LISTED_AT, permission=Permission.LOOK, routing=by_partition_parameter, query=(SCOPE,)
+    "GET",
+    _LISTED_AT,
+    permission=Permission.LOOK,
+    routing=by_partition_parameter,
+    query=(SCOPE,),
+    errors=(422,),
 )
 async def list_limits(context: Context, request: Request) -> LimitsInUse:
     """List rules, shared pool members, and the running and queued invocations in each pool."""
     scope, ruleset = request.get(SCOPE), context.rule_store.ruleset
-    count = context.gateway.partition_count
-    home = None if scope is None else [partition_of(key_partition_key(scope), count)]
-    viewer = limited_viewer(request.caller)
-    parts = await query_partitions(
-        context, _LISTED_AT, Json, request.query, viewer, partitions=home
-    )
+    if scope is not None and "/" in scope:
+        scope = resolve_pattern(context, scope)
+    parts = await _query_leaders(context, request, scope)
+    if scope and "/" in scope and any(not page["pools"] for page in parts.results.values()):
+        # Up to release 0.9.0, a leader finds only top-level pools.
+        parts = await _query_leaders(context, request, scope.partition("/")[0])
     uses = [
         use
         for page in parts.results.values()
         for use in msgspec.convert(page["pools"], list[PoolUse])
+        if _is_within(use.pool, scope)
     ]
     for partition in parts.local:
         store = store_of(context, partition)
@@ -124,7 +131,9 @@ async def list_limits(context: Context, request: Request) -> LimitsInUse:
 async def put_limit(context: Context, request: Request) -> ListedRule:
     """Create or replace the rule for a pattern. Running invocations are not interrupted."""
     body = request.json(LimitRule)
-    pattern = parse_pattern(body.pattern)
+    pattern = resolve_pattern(context, body.pattern)
+    if not body.description and split_pattern(body.pattern) != pattern.split("/"):
+        body.description = body.pattern.strip()  # the hash doesn't show whose rule this is
     rule = rule_from(body)
     context.gateway.check_version(version_of_rule(pattern, rule), FEATURE)
     change = RuleChange(pattern=pattern, rule=rule)
@@ -144,15 +153,38 @@ async def put_limit(context: Context, request: Request) -> ListedRule:
 )
 async def remove_limit(context: Context, request: Request) -> None:
     """Remove the rule for a pattern. Any default declared in code applies again."""
-    pattern = parse_pattern(request.get(PATTERN) or "")
+    pattern = resolve_pattern(context, request.get(PATTERN) or "")
     if pattern not in context.rule_store.ruleset.rules:
-        raise NotFound(f"there is no rule {pattern!r}")
+        raise NotFound(f"there is no rule {request.get(PATTERN)!r}")
     if services := context.rule_store.ruleset.rules[pattern].declared_by:
         raise Conflict(
             f"rule {pattern!r} is declared in the code of {', '.join(services)}: remove it there, "
             f"or override it with `perdure limits set '{pattern}' --unlimited`"
         )
     await context.rule_store.change(lambda ruleset: remove_rules(ruleset, [(pattern, None)]))
+
+
+async def _query_leaders(
+    context: Context, request: Request, scope: str | None
+) -> PartitionResults[Json]:
+    """Requests the pools within ``scope`` from the other nodes that may manage them."""
+    query = {name: value for name, value in request.query.items() if name != SCOPE.name}
+    home = None
+    if scope is not None and (root := scope.partition("/")[0]) != "*":
+        query[SCOPE.name] = scope
+        home = [partition_of(key_partition_key(root), context.gateway.partition_count)]
+    viewer = limited_viewer(request.caller)
+    return await query_partitions(context, _LISTED_AT, Json, query, viewer, partitions=home)
+
+
+def _is_within(pool: str, scope: str | None) -> bool:
+    """Returns whether the pattern ``scope`` matches a pool or one of its ancestors."""
+    if scope is None:
+        return True
+    names, parts = pool.split("/"), scope.split("/")
+    if len(names) < len(parts) or pool.startswith("@") != scope.startswith("@"):
+        return False
+    return all(part in (name, "*") for name, part in zip(names, parts, strict=False))
 
 
 async def _read_uses(
@@ -163,16 +195,13 @@ async def _read_uses(
     The pools are read in batches, so that other tasks can run in between.
     """
     uses: list[PoolUse] = []
-    scope_key = scope.encode() if scope is not None else None
-    lower = scope_key or b""
+    lower = prefix = (scope or "").partition("*")[0].removesuffix("/").encode()
     while rows := store.pools.scan(lower, _ROWS_PER_ITERATION):
         for key, row in rows:
-            if scope_key is not None and root_of(key) != scope_key:
-                if key > scope_key + b"0":  # past all "scope/…" keys, since "0" follows "/"
-                    return uses
-                continue
+            if prefix and key > prefix + b"0":  # past all "prefix/…" keys, since "0" follows "/"
+                return uses
             # Skip idle pools: their rows only hold rate-limiter state.
-            if is_pool(key) and (row.usage or row.waiting):
+            if is_pool(key) and (row.usage or row.waiting) and _is_within(key.decode(), scope):
                 uses.append(_use_of(store, rules, key.decode(), row, now_ms))
         uses = sorted(uses, key=_rank_of)[:POOLS_SHOWN_MAX]
         lower = rows[-1][0] + b"\0"

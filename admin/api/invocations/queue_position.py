@@ -14,6 +14,7 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.parameters import parse_time
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.http.table_scan import store_of
+from perdure.admin.api.invocations.pool_patterns import resolve_pattern
 from perdure.admin.api.invocations.pool_wait import PoolWait, shared_pool_wait
 from perdure.core.errors import BadRequest, NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
@@ -69,6 +70,8 @@ async def get_place(context: Context, request: Request) -> QueuePosition:
     id = parse_invocation(named)
     if not is_shared_name(pool.partition("/")[0]):
         raise Unprocessable(f"pool: {pool!r} is not a shared pool, such as @openai/acme")
+    if request.get(ONE_PARTITION) is None:  # other nodes send the stored name
+        pool = resolve_pattern(context, pool)
     home = partition_of(home_key(pool), context.gateway.partition_count)
     if request.get(ONE_PARTITION) is None and not context.forwarder.is_local(home):
         return await fetch_queue_position(context, id, pool)

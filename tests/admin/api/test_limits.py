@@ -1,6 +1,7 @@
 """/perdure/limits: rules, what runs and waits, and the reason that an invocation shows."""
 
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from tests.admin.api.running_node import RunningNode, request
@@ -8,6 +9,7 @@ from tests.support.polling import wait_for
 
 from perdure.admin.api.http.forwarding import LeaderForwarder
 from perdure.core.ids import partition_of
+from perdure.core.pool_names import as_name
 from perdure.engine.tables.pools import home_key
 
 
@@ -285,3 +287,70 @@ def test_invocation_that_waits_for_a_slot_must_be_paused_to_change_deployment(se
     assert server.admin("PATCH", f"{resume}?deployment=latest").status == 200
     server.admin("PATCH", f"/invocations/{target}/kill")
     assert server.admin("DELETE", "/perdure/limits?pattern=repin").status < 300
+
+
+def waiting_in(server: RunningNode, scope: str) -> dict[str, int]:
+    pools = server.admin("GET", f"/perdure/limits?scope={quote(scope)}").json()["pools"]
+    return {pool["pool"]: pool["waiting"] for pool in pools}
+
+
+@pytest.mark.parametrize(
+    ("template", "tenant", "typed"),
+    [
+        *(("{key}", each, each) for each in ("acme", "t" * 37, "a+b@c.de", "Zoë 5%2F", "{0-1}")),
+        ("{key}", "t" * 38, as_name("t" * 38)),
+        ("{key}", "https://a/b/", '"https://a/b/"'),
+        ("{key}", "*", '"*"'),
+        ("{key}", '"a"', '"""a"""'),
+        ("gpt:4", "fixed", "gpt:4"),
+    ],
+)
+def test_pool_is_shown_and_limited_by_tenant_id(
+    server: RunningNode, template: str, tenant: str, typed: str
+) -> None:
+    pool, member = f"@ids/{typed}", {"handlers": "Keyed/hold", "pool": f"@ids/{template}"}
+    server.admin("PUT", "/perdure/limits/members", member)
+    rule = server.admin("PUT", "/perdure/limits", {"pattern": pool, "concurrency": 0}).json()
+    assert rule.get("description", rule["pattern"]) == pool
+    id = server.send(f"/Keyed/{quote(tenant, safe='')}/hold/send")
+    server.admin("DELETE", "/perdure/limits/members?handlers=Keyed/hold&pool=@ids")
+    wait_for(lambda: waiting_in(server, pool), lambda pools: pools == {rule["pattern"]: 1})
+    place = server.admin("GET", f"/perdure/limits/places?pool={quote(pool)}&invocation={id}")
+    assert place.json()["rule"] == rule["pattern"]
+    server.admin("PUT", "/limits/rules", [{"pattern": pool, "limits": {"concurrency": 1}}])
+    server.wait_status(id, "running")
+    assert server.admin("DELETE", f"/perdure/limits?pattern={quote(pool)}").status == 204
+    server.admin("PATCH", f"/invocations/{id}/kill")
+
+
+@pytest.mark.parametrize(
+    "pattern", ["@a/b*", "@a//b", "@a/b/c/d", "@a/{key}", "@a/{input:/b}", '@a/"b', "a/b c", "@a b"]
+)
+def test_mistaken_pattern_is_not_hashed(server: RunningNode, pattern: str) -> None:
+    assert server.admin("PUT", "/perdure/limits", {"pattern": pattern}).status == 422
+
+
+def test_nested_pool_is_shown_without_its_siblings(server: RunningNode) -> None:
+    ids = [hold(server, "nest", key, f"k{n}") for n, key in enumerate(("a/x", "a-b", "ab"))]
+    for id in ids:
+        server.wait_status(id, "running")
+    assert waiting_in(server, "nest/a").keys() == {"nest/a", "nest/a/x"}
+    for scope in ("nest/a/x", "nest/*/x", "*/a/x"):
+        assert waiting_in(server, scope).keys() == {"nest/a/x"}
+    assert waiting_in(server, "nest/b") == {}
+    assert len(waiting_in(server, "nest")) == 5
+    for id in ids:
+        server.admin("PATCH", f"/invocations/{id}/kill")
+
+
+def test_nested_pool_is_found_on_an_older_leader(
+    server: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def get_part(_: Any, partition: int, path: str, query: Any, **options: Any) -> Any:
+        assert partition == partition_of(home_key("@old"), 3)
+        names = ("@old", "@old/a", "@old/b") if query["scope"] == "@old" else ()
+        return {"pools": [{"pool": name, "running": 1, "waiting": 2} for name in names]}
+
+    monkeypatch.setattr(LeaderForwarder, "is_local", lambda _, partition: False)
+    monkeypatch.setattr(LeaderForwarder, "get_part", get_part)
+    assert waiting_in(server, "@old/a") == {"@old/a": 2}

@@ -47,3 +47,22 @@ def test_handlers_join_and_leave_a_shared_pool(visitor: Visitor, running: Runnin
     member.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     member.wait_for(state="detached")
+
+
+def test_tenant_is_limited_and_found_by_its_id(visitor: Visitor, running: RunningShop) -> None:
+    pool = "@post/ada@example.com"
+    member = {"handlers": "Mails/*", "pool": "@post/{input:/customer}"}
+    running.admin("PUT", "perdure/limits/members", member)
+    page = visitor.open("limits")
+    page.get_by_role("button", name="New rule").click()
+    page.get_by_label("Scope, scope/key, or @pool").fill(pool)
+    page.get_by_label("Concurrency limit").fill("0")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("table", name="Rules").get_by_text(pool).wait_for()
+    running.shop.send("Mails/confirm/send", {"customer": "ada@example.com", "order": "1"})
+    page.get_by_label("Pool, rule, handler").fill(pool)
+    pools = page.get_by_role("table", name="Active pools")
+    pools.get_by_role("cell", name="@post", exact=True).wait_for(state="detached")
+    pools.get_by_role("cell", name="0 of 0").wait_for()
+    running.admin("DELETE", f"perdure/limits?pattern={pool}")
+    running.admin("DELETE", "perdure/limits/members?handlers=Mails/*&pool=@post")

@@ -5,7 +5,7 @@ import { reasonOf, termsOf, treeOf } from "../lib/pools.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { send, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown } from "../parts/basics.js";
-import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
+import { Filter, filtered, filterText, Long, NoMatch } from "../parts/filter.js";
 import { Act, Field, FormDialog } from "../parts/forms.js";
 import { html } from "../parts/html.js";
 import { may } from "../parts/session.js";
@@ -15,13 +15,17 @@ const MEMBERS = "perdure/limits/members";
 
 export default function Limits() {
   const data = useData(LIMITS);
+  // The server looks up a nested pool, because its name may be stored as a hash.
+  const named = useData(/^@[\w.-]+\/./.test(filterText()) ? `${LIMITS}?scope=${encodeURIComponent(filterText())}` : null);
   const [edited, edit] = useState(/** @type {any} */ (null));
   const [joined, join] = useState(/** @type {any} */ (null));
   if (!data.value) return html`<${Heading} title="Limits">Limits<//><${Missing} data=${data} what="limits" />`;
   const { rules: all, members: allMembers = [], pools: allPools, missing } = data.value;
   const rules = filtered(all, (/** @type {any} */ each) => [each.pattern, each.description]);
   const members = filtered(allMembers, (/** @type {any} */ each) => [each.handlers, each.pool]);
-  const pools = filtered(allPools, (/** @type {any} */ each) => [each.pool, each.rule]);
+  const matches = [...filtered(allPools, (/** @type {any} */ each) => [each.pool, each.rule]), ...(named.value?.pools ?? [])];
+  const pools = [...new Map(matches.map((each) => [each.pool, each])).values()];
+  const hasHashes = allPools.some((/** @type {any} */ { pool }) => /\/h\.[0-9a-f]{32}/.test(pool));
   const waiting = allPools.filter((/** @type {any} */ { pool }) => !pool.includes("/")).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.waiting, 0);
   const canChange = may("cluster");
   return html`
@@ -30,7 +34,8 @@ export default function Limits() {
       ${canChange && html`<span class="inline"><button type="button" onClick=${() => join({})}>New member</button>
         <button type="button" class="main" onClick=${() => edit({})}>New rule</button></span>`}
     </header>
-    <${Filter} count=${Math.max(all.length, allMembers.length, allPools.length)} what="Pool, rule, handler" />
+    <${Filter} count=${hasHashes ? Infinity : Math.max(all.length, allMembers.length, allPools.length)} what="Pool, rule, handler" />
+    ${hasHashes && html`<p class="muted">Long or unusual IDs appear as hashes. To find one, enter the pool's full name, such as <code>@model/ada@example.com</code>.</p>`}
     <${NotShown} of=${missing} what="pools" />
     ${pools.length > 0 && html`<${InUse} pools=${pools} />`}
     <section aria-labelledby="rules">
