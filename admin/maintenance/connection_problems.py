@@ -33,7 +33,8 @@ def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
             yield Problem(
                 Severity.WARNING,
                 f"connections between {name} and {peer} are rejected: {rejection.reason}",
-                certificate_advice(rejection.reason, peer) or _REJECTED_ADVICE[rejection.code],
+                certificate_advice(rejection.reason, peer, name)
+                or _REJECTED_ADVICE[rejection.code],
                 nodes=(peer,) if rejection.node is not None else (),
             )
 
@@ -53,17 +54,17 @@ def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
             yield _of_expiry(name, expiry)
 
 
-def certificate_advice(reason: str, peer: str) -> str | None:
+def certificate_advice(reason: str, peer: str, name: str = "this node") -> str | None:
     """Returns advice for a failed TLS handshake, or None if the reason isn't recognized."""
     if "alert certificate expired" in reason.lower().replace("_", " "):  # sent by the peer
-        return "renew this node's certificate: nodes reload changed files without a restart"
+        return f"renew the certificate of {name}: nodes reload changed files without a restart"
     if "certificate has expired" in reason:
         return (
             f"renew the certificate of {peer}, or the CA certificate: nodes reload changed files "
             "without a restart"
         )
     if "certificate is not yet valid" in reason:
-        return f"compare the clocks on this machine and {peer}"
+        return f"compare the clocks on {name} and {peer}"
     return None
 
 

@@ -18,7 +18,8 @@ def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, P
     """Merges the problems reported by several nodes into ``(first reporter, problem)`` pairs.
 
     ``reports`` maps each node's name to its node-local problems. Problems that differ only in that
-    name are merged: "… on n1" and "… on n2" become "… on n1, n2".
+    name are merged: "… on n1" and "… on n2" become "… on n1, n2". A description that doesn't
+    mention its node gets the reporters' names appended, unless every node has reported it.
     """
     alike: dict[tuple[str, str], list[tuple[str, Problem]]] = {}
     for name, reported in sorted(reports.items()):
@@ -30,6 +31,9 @@ def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, P
     merged = []
     for (template, _), group in alike.items():
         names, parts = [name for name, _ in group], [problem for _, problem in group]
+        is_named = re.search(rf"(?<!\S){re.escape(names[0])}[:,.]?(?!\S)", parts[0].what)
+        if not is_named and set(names) != set(reports):
+            template += f" (reported by {_NODES})"
         problem = replace(
             parts[0],
             severity=min(part.severity for part in parts),

@@ -18,6 +18,8 @@ from perdure.admin.maintenance.problem_types import Problem, Severity, list_name
 from perdure.admin.maintenance.problems import detect_problems
 from perdure.admin.maintenance.restart_safety import restart_blockers
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Permission
 
 
 class _NodeSilence(msgspec.Struct):
@@ -53,20 +55,22 @@ def merged_status(
     reports: Mapping[NodeId, NodeReport],
     unanswered: Sequence[NodeId] = (),
     *,
-    is_limited: bool = False,
+    viewer: Caller | None = None,
 ) -> Cluster:
     """Returns the cluster status, including the problems reported by other nodes.
 
     Args:
         unanswered: Nodes that appear to be up, but sent no report.
-        is_limited: Whether the caller is restricted to some services. If so, node-local
-            problems are omitted, because they mention services.
+        viewer: The caller, if it is restricted to some services. It sees only their pauses, and
+            no node-local problems, because those mention services.
     """
+    if viewer is not None:
+        status = _with_visible_pauses(status, viewer)
     status = replace(status, nodes=tuple(_with_silence(node, reports) for node in status.nodes))
     detected = detect_problems(status)
     by_node = {status.name_of(node): [*_own_problems(each)] for node, each in reports.items()}
     by_node[status.name_of(status.seen_by)] = [each for each in detected if each.is_of_node]
-    merged = merge_reports({} if is_limited else by_node)
+    merged = merge_reports(by_node if viewer is None else {})
     shared = [each for each in detected if not each.is_of_node]
     silent = [_of_unanswered(status.names_of(unanswered))] if unanswered else []
     grouped = group_problems([*shared, *(problem for _, problem in merged), *silent])
@@ -78,6 +82,17 @@ def merged_status(
     views = (restart_blockers(status), *(each.restart_blockers for each in reports.values()))
     blockers = blockers or [each.what for each in silent] or next(filter(None, views), [])
     return replace(cluster_json(status), problems=listed, restart_blockers=blockers)
+
+
+def _with_visible_pauses(status: ClusterStatus, viewer: Caller) -> ClusterStatus:
+    handlers = status.findings.handlers
+    pauses = {
+        target: pause
+        for target, pause in handlers.pauses.items()
+        if viewer.has_partial_access(Permission.LOOK, target.partition("/")[0])
+    }
+    findings = replace(status.findings, handlers=replace(handlers, pauses=pauses))
+    return replace(status, findings=findings)
 
 
 def _with_silence(node: NodeStatus, reports: Mapping[NodeId, NodeReport]) -> NodeStatus:

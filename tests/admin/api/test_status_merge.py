@@ -16,6 +16,7 @@ from perdure.admin.maintenance.cluster_status import (
     NodeStatus,
     Silence,
 )
+from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.maintenance.pending_features import HeldBack
 from perdure.admin.maintenance.restart_safety import restart_blockers
@@ -23,6 +24,9 @@ from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import Addresses
+from perdure.engine.tables.ruleset import ServicePause
+from perdure.node.access.caller import Caller
+from perdure.node.access.permissions import Grant, Permission
 
 
 def ask_each(*views: ClusterStatus) -> Cluster:
@@ -114,3 +118,36 @@ def test_single_copies_block_a_restart_unless_there_is_one_machine(
 
 def test_node_that_does_not_respond_blocks_a_restart() -> None:
     assert "node-2 didn't respond" in str(merged_status(cluster(), {}, [TWO]).restart_blockers)
+
+
+@pytest.mark.parametrize(
+    ("affected", "suffix"),
+    [
+        ([THREE], " (reported by node-3)"),
+        ([ONE, THREE], " (reported by node-1, node-3)"),
+        ([ONE, TWO, THREE], ""),
+    ],
+)
+def test_problem_names_its_nodes_unless_all_have_it(affected, suffix):
+    failing = {"sources": {"postgres://node-3/outbox": "this node has no password"}}
+    views = (
+        replace(
+            cluster(findings=MaintenanceResults(failing=failing if id in affected else {})),
+            seen_by=id,
+        )
+        for id in (ONE, TWO, THREE)
+    )
+    (problem,) = ask_each(*views).problems
+    assert problem.what.endswith(f"can't be read: this node has no password{suffix}")
+
+
+def test_restricted_key_sees_only_the_pauses_of_its_own_services():
+    pauses = dict.fromkeys(["Mail", "Mail/send", "Mailer", "Payroll/pay"], ServicePause(1))
+    status = cluster(findings=MaintenanceResults(handlers=HandlerFindings(pauses=pauses)))
+
+    def paused(viewer):
+        return [each.what.split()[0] for each in merged_status(status, {}, viewer=viewer).problems]
+
+    grant = Grant(rights=(Permission.LOOK,), services=("Mail",))
+    assert paused(Caller("mail", [grant])) == ["Mail", "Mail/send"]
+    assert paused(None) == list(pauses)
