@@ -49,6 +49,7 @@ from perdure.sdk.client.responses import (
     RetriedResponse,
     check_conclusive,
     find_own_run,
+    is_answer,
     is_unused,
     raise_for_status,
     warn_if_joined_sender,
@@ -93,6 +94,8 @@ if TYPE_CHECKING:
     InputKey: TypeAlias = Callable[[Any], str | int | UUID]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
+_HEALTH_PATH = "/restate/health"  # unlike readiness, it succeeds without a quorum or workers
+_CALL_ONLY_HEADERS = (b"content-", b"idempotency-key")
 _ENTROPY = SystemEntropy()
 
 
@@ -583,11 +586,40 @@ class Client:
                 return raise_for_status(response, method, self.payloads)
             except Unreachable:
                 may_have_arrived = may_have_arrived or not is_unused(response)
-                pause_s = retries.on_failure(response, clock.monotonic())
-                if pause_s is None or (may_have_arrived and not may_repeat):
+                if may_have_arrived and not may_repeat:
+                    raise
+                if retries.needs_check(response, clock.monotonic()):
+                    await self._check_health(retries, response, headers)
+                    continue
+                if (pause_s := retries.on_failure(response, clock.monotonic())) is None:
                     raise
             if pause_s:
                 await self._pause(pause_s)
+
+    async def _check_health(
+        self, retries: Retries, failure: WholeResponse | StreamFailure, headers: Headers
+    ) -> None:
+        """Raises ``Unreachable`` unless the server is still there after an interrupted wait."""
+        clock, target = SystemClock(), self._base + _HEALTH_PATH
+        # A gateway may need the call's own headers to authenticate or route the check.
+        headers = [each for each in headers if not each[0].startswith(_CALL_ONLY_HEADERS)]
+        retries.start_checks(clock.monotonic())
+        while True:
+            check = await self._exchange("GET", target, headers, b"", retries.check_timeout_s)
+            if is_answer(check, failure):
+                retries.resume(clock.monotonic())
+                return
+            if (pause_s := retries.on_check_failure(clock.monotonic())) is None:
+                break
+            await self._pause(pause_s)
+        if isinstance(check, StreamFailure):
+            reason = check.message
+        else:
+            reason = f"a proxy responded with status {check.status}"
+        raise Unreachable(
+            "the outcome is unknown, because the wait was interrupted and the server didn't "
+            f"answer a health check (GET {target}): {reason}"
+        )
 
     def _explain(self, failure: StreamFailure) -> StreamFailure:
         """Rewrites a failure's message in terms of the client's options."""
@@ -688,7 +720,9 @@ class Client:
     async def _exchange(
         self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
     ) -> WholeResponse | StreamFailure:
-        with self._pools.current() if self._http is None else nullcontext(self._http) as http:
+        may_queue = not target.endswith(_HEALTH_PATH)  # a check would time out behind other waits
+        pool = self._pools.current(may_queue) if self._http is None else nullcontext(self._http)
+        with pool as http:
             timeout = None
             # An embedded engine can't freeze on its own, and may run in virtual time.
             if timeout_s is not None and not http.is_in_process(self._origin):

@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 from perdure.core.entropy import SystemEntropy
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
+from perdure.web.client_limits import CONNECTIONS_PER_ORIGIN_MAX
 from perdure.web.client_tls import ClientTls
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
@@ -41,14 +42,21 @@ class LoopPools:
             else ClientTls(ssl.create_default_context, lambda: None)
         )
         # Keyed by the loop's ID, because the loop itself would keep its pool alive.
-        self._pools: WeakValueDictionary[int, LoopPool] = WeakValueDictionary()
+        self._pools: WeakValueDictionary[tuple[int, bool], LoopPool] = WeakValueDictionary()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self._files,)  # a copy opens its own connections
 
-    def current(self) -> "LoopPool":
-        """Returns the running loop's pool, creating it if necessary."""
-        key = id(asyncio.get_running_loop())
+    def current(self, may_queue: bool = True) -> "LoopPool":
+        """Returns the running loop's pool, creating it if necessary.
+
+        If that pool is full and ``may_queue`` is false, a spare one is returned instead.
+        """
+        pool = self._open(is_spare=False)
+        return pool if may_queue or not pool.is_full else self._open(is_spare=True)
+
+    def _open(self, is_spare: bool) -> "LoopPool":
+        key = id(asyncio.get_running_loop()), is_spare
         pool = self._pools.get(key)
         if pool is None or pool.is_retired:
             check_outside_handler("Client")
@@ -89,6 +97,11 @@ class LoopPool:
         self._request_count -= 1
         if self.is_retired:
             self.retire()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether another request may have to wait for a connection."""
+        return self._request_count >= CONNECTIONS_PER_ORIGIN_MAX
 
     def retire(self) -> None:
         """Closes the pool as soon as no request is using it."""

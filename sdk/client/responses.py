@@ -41,6 +41,22 @@ def is_unused(response: WholeResponse | StreamFailure) -> bool:
     return headers.get(_ERROR_SOURCE) == b"ingress" and ID_HEADER not in headers
 
 
+def is_answer(check: WholeResponse | StreamFailure, failure: WholeResponse | StreamFailure) -> bool:
+    """Returns whether a health check's response lets a wait resume after ``failure``.
+
+    A proxy may not expose the route, so its refusal counts too, unless the wait ended with the same
+    status. That status is then how the proxy reports its own errors.
+    """
+    if isinstance(check, StreamFailure):
+        return False
+    headers = dict(check.headers)
+    is_healthy = check.status == 200 and b"text/html" not in headers.get(b"content-type", b"")
+    if is_healthy or find_source(headers, check.body) != "proxy":
+        return True
+    is_same = isinstance(failure, WholeResponse) and failure.status == check.status
+    return check.status < 500 and check.status != 408 and not is_same
+
+
 def check_conclusive(response: WholeResponse) -> None:
     """Raises ``Unreachable`` if a retry was rejected before its idempotency key was checked.
 

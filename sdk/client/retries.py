@@ -1,9 +1,9 @@
 """Decides how long a client keeps retrying one request.
 
 A request normally gets three attempts, so that a server that is down is reported promptly. There
-are two exceptions. A wait that a proxy has ended is resumed any number of times. And once a node
-has reported that it is cut off, the limit is a deadline, because a load balancer may refuse
-connections until the cluster has recovered.
+are two exceptions. A wait that a proxy has ended is resumed any number of times, provided that the
+server answers a health check. And once a node has reported that it is cut off, the limit is a
+deadline, because a load balancer may refuse connections until the cluster has recovered.
 """
 
 from perdure.core.limits import CUT_OFF_HOLD_MS, ROUTE_TIMEOUT_MS
@@ -17,12 +17,10 @@ _PAUSE_S, _PAUSE_S_MAX = 0.2, 1.0
 _FIRST_SHARE = 1 / 3
 # An outage is tolerated for as long as a partition without a leader is.
 _OUTAGE_S = _TRIES * ROUTE_TIMEOUT_MS / 1000
-_TIMEOUT_STATUSES = (408, 504, 524)
-# A failure that comes sooner than this isn't a read timeout.
-_READ_TIMEOUT_S_MIN = 0.25
-# Some proxies report a read timeout as a 502 or 503. So do those that can't reach the server, but
-# they usually find out within three seconds.
-_AMBIGUOUS_TIMEOUT_S_MIN = 5.0
+# A failure that comes sooner than this isn't a timeout.
+_IMMEDIATE_S = 0.25
+# The minimum time for which health checks may time out, so that a wait outlasts a failover.
+_SILENCE_S_MIN = ROUTE_TIMEOUT_MS / 1000
 
 
 class Retries:
@@ -39,13 +37,41 @@ class Retries:
         self._started_at = self._attempted_at = now
         self._failures = self._timeouts = 0
         self._deadline: float | None = None
+        self._silence_s = max(timeout_s or 0, _SILENCE_S_MIN)
+        self.check_timeout_s = self._silence_s / _TRIES
+
+    def needs_check(self, response: WholeResponse | StreamFailure, now: float) -> bool:
+        """Returns whether a failure may be a proxy's timeout, which calls for a health check.
+
+        A proxy reports a slow handler and a server that is down in the same way.
+        """
+        if not self._is_wait or now - self._attempted_at < _IMMEDIATE_S:
+            return False
+        if isinstance(response, StreamFailure):  # a TCP proxy can only close the connection
+            return response.kind == "lost"
+        return find_source(dict(response.headers), response.body) == "proxy"
+
+    def start_checks(self, now: float) -> None:
+        """Gives the health checks their own attempts and their own time limit."""
+        self._started_at = self._attempted_at = now
+        self._failures = 0
+
+    def on_check_failure(self, now: float) -> float | None:
+        """Returns the delay before the next health check, or None if the client should give up."""
+        self._failures += now - self._attempted_at < _IMMEDIATE_S
+        pause_s = min(_PAUSE_S * self._failures, _PAUSE_S_MAX)
+        self._attempted_at = now + pause_s
+        is_outage = self._deadline is not None and now < self._deadline
+        is_down = self._failures >= _TRIES or now - self._started_at >= self._silence_s
+        return None if is_down and not is_outage else pause_s
+
+    def resume(self, now: float) -> None:
+        """Forgets all failures, because the server has answered a health check."""
+        self._attempted_at, self._failures, self._timeouts, self._deadline = now, 0, 0, None
 
     def on_failure(self, response: WholeResponse | StreamFailure, now: float) -> float | None:
         """Returns the delay before the next attempt, or None if the client should give up."""
         held_s, self._attempted_at = now - self._attempted_at, now
-        if self._is_wait and _is_read_timeout(response, held_s):
-            self._failures, self._timeouts, self._deadline = 0, 0, None
-            return 0
         self._failures += 1
         if held_s > _OUTAGE_S / 2:  # no node holds a request this long during an outage
             self._deadline = None
@@ -65,11 +91,3 @@ class Retries:
         if self.timeout_s and not self._is_wait:
             self.timeout_s = min(self.timeout_s, left_s)
         return pause_s if left_s > 0 else None
-
-
-def _is_read_timeout(response: WholeResponse | StreamFailure, held_s: float) -> bool:
-    if isinstance(response, StreamFailure):  # a TCP proxy can only close the connection
-        return response.kind == "lost" and held_s >= _READ_TIMEOUT_S_MIN
-    is_explicit = response.status in _TIMEOUT_STATUSES
-    held_s_min = _READ_TIMEOUT_S_MIN if is_explicit else _AMBIGUOUS_TIMEOUT_S_MIN
-    return held_s >= held_s_min and find_source(dict(response.headers), response.body) == "proxy"

@@ -1,5 +1,7 @@
 """How long a client retries behind proxies and load balancers, in virtual time."""
 
+import asyncio
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -7,8 +9,10 @@ import pytest
 from perdure import Client, Service, SyncClient, TerminalError, Unreachable, Workflow, handler
 from perdure.proto.error_source import CUT_OFF_HEADER
 from perdure.sdk.client import async_client
+from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.web.buffered_response import WholeResponse, timed_out
+from perdure.web.client_limits import CONNECTIONS_PER_ORIGIN_MAX
 from perdure.web.request_stream import StreamFailure
 
 shop = Service("Shop", elsewhere=True)
@@ -16,6 +20,8 @@ ID = (b"x-restate-id", b"inv_1")
 INGRESS = (b"x-restate-error-source", b"ingress")
 CUT_OFF = WholeResponse(503, [INGRESS, ID, CUT_OFF_HEADER], b"")
 RESULT = WholeResponse(200, [(b"stream-next-offset", b"1"), (b"stream-closed", b"true")], b"[7]")
+HEALTHY = WholeResponse(200, [], b'{"services": []}')
+LOST = StreamFailure("lost", "closed")
 REFUSED = StreamFailure("connect", "connection refused")
 
 
@@ -31,14 +37,17 @@ class Count(Workflow):
 class ScriptedClient(Client):
     """Gets each response after its delay in seconds, and the last one repeatedly."""
 
-    def __init__(self, script):
+    def __init__(self, script, checks):
         super().__init__()
+        self.checks = [*checks]
         self.script, self.seconds, self.requests = [*script], 0, []
         self.sync = SyncClient(client=self, runner=InlineRunner())
 
     async def _exchange(self, method, target, headers, body, timeout_s):
-        self.requests.append((target, dict(headers).get(b"idempotency-key")))
-        delay, response = self.script.pop(0) if len(self.script) > 1 else self.script[0]
+        script = self.checks if target == "/restate/health" else self.script
+        if script is self.script:
+            self.requests.append((target, dict(headers).get(b"idempotency-key")))
+        delay, response = script.pop(0) if len(script) > 1 else script[0]
         if timeout_s is not None and timeout_s < delay:
             delay, response = timeout_s, timed_out(timeout_s)
         self.seconds += delay
@@ -50,8 +59,8 @@ class ScriptedClient(Client):
 
 @pytest.fixture
 def scripted(monkeypatch):
-    def connect(*script):
-        client = ScriptedClient(script)
+    def connect(*script, checks=((0, HEALTHY),)):
+        client = ScriptedClient(script, checks)
         clock = SimpleNamespace(monotonic=lambda: client.seconds, now_ms=lambda: 0)
         monkeypatch.setattr(async_client, "SystemClock", lambda: clock)
         return client
@@ -116,8 +125,7 @@ def test_server_error_is_final(scripted, response):
         scripted((0, response), (0, RESULT)).sync.call(count)
 
 
-@pytest.mark.parametrize("failure", [page(504), page(502), StreamFailure("lost", "closed")])
-@pytest.mark.parametrize(
+every_wait = pytest.mark.parametrize(
     "wait",
     [
         lambda client: client.call(count),
@@ -125,16 +133,48 @@ def test_server_error_is_final(scripted, response):
         lambda client: [*client.invocation(count, "inv_1").stream()],
     ],
 )
+
+
+@every_wait
+@pytest.mark.parametrize("failure", [page(504), page(502), page(302), LOST])
 def test_wait_survives_any_number_of_read_timeouts(scripted, failure, wait):
-    client = scripted(*[(10, failure), (0, REFUSED)] * 50, (1, RESULT))
+    client = scripted(*[(10, failure), (0, REFUSED), *[(1, failure)] * 3] * 50, (1, RESULT))
     assert wait(client.sync) == [7]
     assert len({*client.requests}) == 1
 
 
-@pytest.mark.parametrize(("verb", "status"), [("send", 504), ("call", 502)])
-def test_other_slow_failures_get_three_attempts(scripted, verb, status):
+@every_wait
+@pytest.mark.parametrize("failure", [page(504), page(503), page(404), LOST])
+@pytest.mark.parametrize(("check_s", "most"), [(0, 11), (1, 46), (60, 60)])
+def test_wait_ends_if_the_server_is_down(scripted, failure, wait, check_s, most):
+    client = scripted((10, failure), (0, RESULT), checks=[(check_s, failure)])
+    with pytest.raises(Unreachable, match="health check"):
+        wait(client.sync)
+    assert client.seconds <= most
+
+
+@pytest.mark.parametrize(
+    "checks",
+    [
+        *([(0, page(status))] for status in (302, 401, 403, 404, 429)),
+        [(0, WholeResponse(503, [INGRESS], b""))],
+        [(0, REFUSED), (0, page(502)), (0, HEALTHY)] * 5,
+        [*[(1, page(504))] * 25, (0, HEALTHY)] * 5,
+        [(60, page(504)), (60, page(504)), (0, HEALTHY)] * 5,
+    ],
+)
+def test_wait_resumes_once_a_health_check_is_answered(scripted, checks):
+    assert scripted(*[(60, page(504))] * 5, (0, RESULT), checks=checks).sync.call(count) == [7]
+
+
+def test_health_checks_continue_during_a_reported_outage(scripted):
+    checks = [*[(0, REFUSED)] * 60, (0, HEALTHY)]
+    assert scripted((10, CUT_OFF), (1, LOST), (0, RESULT), checks=checks).sync.call(count) == [7]
+
+
+def test_slow_failures_of_a_send_get_three_attempts(scripted):
     with pytest.raises(Unreachable):
-        getattr(scripted(*[(3, page(status))] * 3, (0, RESULT)).sync, verb)(count)
+        scripted(*[(3, page(504))] * 3, (0, RESULT)).sync.send(count)
 
 
 @pytest.mark.parametrize("later", [(10, CUT_OFF), (0, REFUSED), (0, page(503))])
@@ -168,3 +208,16 @@ def test_retried_workflow_call_attaches_to_its_run(scripted):
     assert client.requests[2:] == [("/restate/invocation/inv_1/attach", None)] * 2
     with pytest.raises(TerminalError):
         scripted((0, REFUSED), (0, conflict), (0, RESULT)).sync.call(Count("a").run)
+
+
+def test_health_check_does_not_queue_behind_waits():
+    async def scenario():
+        pools = LoopPools(None)
+        assert pools.current(may_queue=False) is pools.current()
+        with ExitStack() as waits:
+            for _ in range(CONNECTIONS_PER_ORIGIN_MAX):
+                waits.enter_context(pools.current())
+            assert pools.current(may_queue=False) is not pools.current()
+        pools.close()
+
+    asyncio.run(scenario())
