@@ -15,6 +15,7 @@ from perdure.core.errors import BadRequest, NotFound
 from perdure.core.hashing import idempotent_uuid, service_bucket_partition_key
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.labels import merge_labels
+from perdure.core.limits import COALESCED_RETENTION_MS_MIN
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.pools.scopes import ScopeError, parse_flow, parse_priority
@@ -263,5 +264,7 @@ def _coalesce(
     if call.idempotency_key is None:
         return make_invocation_id(partition_key, ulid(clock.now_ms(), entropy)), coalescing
     uuid = idempotent_uuid(call.service, None, call.handler, call.idempotency_key)
+    if is_automatic(call.idempotency_key):
+        repeatable_ms = max(repeatable_ms, COALESCED_RETENTION_MS_MIN)
     coalescing = msgspec.structs.replace(coalescing, repeatable_ms=repeatable_ms)
     return make_invocation_id(partition_key, uuid), coalescing
