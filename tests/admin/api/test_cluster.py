@@ -154,7 +154,7 @@ def test_status_has_what_only_other_nodes_know() -> None:
         await wait_until_balanced(cluster)
         operator = Operator(cluster.nodes[0], OtherNodes(source, shared))
         merged, silent = (await operator.get("/perdure/cluster"))["problems"]
-        assert merged == source
+        assert merged == source | {"what": "a source fails (reported by n2)"}
         assert silent["what"].startswith("n3 didn't respond")
         assert (await operator.get("/perdure/cluster?partition=1"))["problems"] == []
 
