@@ -11,15 +11,12 @@ from perdure.cli.invocation_timeline import Step, Timeline
 from perdure.cli.invocation_watch import poll, wait
 from perdure.cli.options import CliContext
 from perdure.cli.output import plain, print_message, style
-from perdure.core.clock import SystemClock
 from perdure.core.errors import NodeUnreachable
 from perdure.proto.error_source import Source, is_proxy_failure
 
 # Polling starts quickly, because most calls are short.
 _INTERVAL_S_MIN = 0.02
 _INTERVAL_S_MAX = 0.5
-# How long the node may be unreachable, which is enough for a restart or a failover.
-_SILENCE_S_MAX = 90
 _SHOWN_ENTRIES = ("Run", "Call", "OneWayCall", "Sleep")
 # The status reasons of an invocation that may be waiting for another one.
 _BLOCKED = ("call", "several", "key_held")
@@ -34,29 +31,16 @@ def follow(context: CliContext, id: str, flags: str) -> Timeline:
     """Prints an invocation's progress until it ends, even if the node restarts in the meantime.
 
     ``flags`` are appended to the commands that it suggests.
-
-    Raises:
-        NodeUnreachable: The node has stopped responding.
     """
     progress, interval_s = _Progress(context, id, flags), _INTERVAL_S_MIN
-    silent_since: float | None = None
     while True:
         try:
             progress.update()
         except (NodeUnreachable, AdminApiError) as error:
             if isinstance(error, AdminApiError) and not _is_transient(error):
                 raise
-            if isinstance(error, AdminApiError) and error.code:  # the node itself has responded
-                silent_since = None
-            elif silent_since is None:
-                silent_since = SystemClock.monotonic()
-            elif SystemClock.monotonic() - silent_since >= _SILENCE_S_MAX:
-                raise NodeUnreachable(
-                    f"the node hasn't responded for {_SILENCE_S_MAX} seconds"
-                ) from error
             progress.show_status(f"waiting for the node: {error.message}")
         else:
-            silent_since = None
             if progress.timeline.is_over:
                 return progress.timeline
             if "next_from" in progress.timeline.state:

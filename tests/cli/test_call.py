@@ -192,26 +192,6 @@ def test_proxy_error_is_not_a_failed_call(perdure, monkeypatch, status, path, co
     assert done.code == code and advice in done.err
 
 
-@pytest.mark.parametrize(
-    ("error", "code", "advice"),
-    [
-        ((504, b"<h1>Error</h1>"), exit_codes.UNREACHABLE, "--attach"),
-        ((503, b'{"message": "no leader", "restate_code": "PART0001"}'), 0, "no leader"),
-    ],
-)
-def test_call_ends_only_if_the_node_stays_silent(perdure, monkeypatch, error, code, advice):
-    exchange, errors = AdminClient._exchange, [error] * 3
-
-    def through_proxy(client, method, target, *rest):
-        is_failing = errors and "/perdure/invocations/" in target
-        return errors.pop() if is_failing else exchange(client, method, target, *rest)
-
-    monkeypatch.setattr(AdminClient, "_exchange", through_proxy)
-    monkeypatch.setattr("perdure.cli.call_progress._SILENCE_S_MAX", 0)
-    done = perdure("call Shop/buy item=a card=1")
-    assert done.code == code and advice in done.err
-
-
 def test_missing_result_is_reported(perdure):
     done = perdure("call Shop/forget")
     assert done.code == exit_codes.FAILED and "not retained" in done.err
