@@ -12,6 +12,7 @@ import { CurrentFailure } from "../parts/attempts.js";
 import { Ago, At, Heading, Id, Missing, Problems, Status } from "../parts/basics.js";
 import { Callers } from "../parts/callers.js";
 import { Chain } from "../parts/chain.js";
+import { Children } from "../parts/children.js";
 import { html, lazy } from "../parts/html.js";
 import { Labels } from "../parts/invocation-table.js";
 import { address } from "../parts/place.js";
@@ -52,14 +53,19 @@ export default function Invocation({ parts }) {
       <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
         failure=${isStuck ? found.last_failure?.message : ""} />
     </header>
-    <${Problems} of=${(found.saga_reports ?? []).map((/** @type {string} */ report) => ({ severity: "critical", what: "A saga is incomplete", advice: visible(report) }))} />
-    <${Problems} of=${found.changed_arguments ? [{ severity: "warning", what: "Replayed with different arguments", advice: visible(found.changed_arguments.message) }] : []} />
-    <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
-    <${Chain} why=${why.value} id=${id} onDone=${reload} />
-    <${CurrentFailure} invocation=${found} times=${times} />
-    <${Facts} of=${found} times=${times} />
-    <${Streams} id=${id} isOver=${isOver} />
-    <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />
+    <div class="invocation">
+      <div class="cause">
+        <${Problems} of=${(found.saga_reports ?? []).map((/** @type {string} */ report) => ({ severity: "critical", what: "A saga is incomplete", advice: visible(report) }))} />
+        <${Problems} of=${found.changed_arguments ? [{ severity: "warning", what: "Replayed with different arguments", advice: visible(found.changed_arguments.message) }] : []} />
+        <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
+        <${Chain} why=${why.value} id=${id} onDone=${reload} />
+        <${CurrentFailure} invocation=${found} times=${times} />
+        <${Children} key=${runKey(found)} invocation=${found} isCut=${found.journal?.[0]?.index > 0} within="" />
+        <${Streams} id=${id} isOver=${isOver} />
+      </div>
+      <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />
+      <${Facts} of=${found} times=${times} />
+    </div>
   `;
 }
 
@@ -161,7 +167,7 @@ function Facts({ of, times }) {
     ["SDK", of.last_attempt_server],
     ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
   ];
-  return html`<aside class="facts across" aria-label="Details">
+  return html`<aside class="facts" aria-label="Details">
     <dl>${facts.filter(([, value]) => value !== undefined && value !== false && value !== null && value !== "").map(
       ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`,
     )}</dl>

@@ -128,7 +128,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
-    <${Children} invocation=${invocation} isCut=${first > 0} within=${within} /><${ChildRows} invocation=${invocation} />
+    ${within && html`<${Children} invocation=${invocation} isCut=${first > 0} within=${within} />`}<${ChildRows} invocation=${invocation} />
     ${!within && inspection}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
