@@ -6,7 +6,7 @@ Services that are registered by URL report their attempts, but not their running
 
 Payloads are MessagePack arrays, so new fields must be appended and must have a default.
 ``StepReport`` can change only with a new apply version, because ``without_delays`` encodes it
-again. Its next position is taken by the wake index (``node/invoker/wakeups.py``).
+again. Fields that it may drop belong in ``TimedReport``.
 """
 
 from typing import Annotated
@@ -111,6 +111,15 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     retry_at_ms: int = 0
 
 
+class TimedReport(StepReport, frozen=True):
+    """The report for a step that has a timeout. Older releases read it as a ``StepReport``."""
+
+    # Only reserves the position that ``node/invoker/wakeups.py`` uses.
+    wake_index: int | None = None
+    # The shorter of the ``timeout`` and ``stall_timeout`` of ``step``.
+    timeout_ms: int = 0
+
+
 _Unsigned = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF_FFFF)]
 _Time = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -149,6 +158,13 @@ NO_STEPS = StepReport()
 encode_report = msgspec.msgpack.Encoder().encode
 decode_report = msgspec.msgpack.Decoder(StepReport).decode
 decode_attempt = msgspec.msgpack.Decoder(AttemptReport).decode
+decode_timed_report = msgspec.msgpack.Decoder(TimedReport).decode
+
+
+def decode_worker_report(encoded: bytes) -> StepReport:
+    """Decodes a report, as a ``TimedReport`` only if it has a timeout."""
+    report = decode_timed_report(encoded)
+    return report if report.timeout_ms else decode_report(encoded)
 
 
 def without_delays(encoded: bytes) -> bytes:

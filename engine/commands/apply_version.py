@@ -205,6 +205,8 @@ ORDERED_DEBOUNCING = 10
 """A debounced run can wait for the previous run of its group."""
 CHANGED_ARGUMENTS = 10
 """An invocation's row records that it was replayed with different arguments."""
+STEP_TIMEOUTS = 10
+"""The report of a running step includes its timeout."""
 
 
 def version_of_release(release: str) -> int:

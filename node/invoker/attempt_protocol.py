@@ -78,6 +78,7 @@ from perdure.proto.step_reports import (
     StepReport,
     decode_attempt,
     decode_report,
+    decode_worker_report,
     encode_report,
 )
 
@@ -521,7 +522,7 @@ class Attempt:
             case MessageType.PUBLICATION if offered.publications:
                 received.events.append(parse_publication(frame))
             case MessageType.STEP_REPORT if offered.step_reports:
-                received.events.append(decode_report(payload))
+                received.events.append(decode_worker_report(payload))
             case MessageType.STEP_REPORT if offered.attempt_counts:
                 self._on_attempt_counts(decode_report(payload), received)
             case MessageType.ATTEMPT_REPORT if offered.step_reports or offered.attempt_counts:

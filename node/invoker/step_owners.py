@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import CLAIMS_WAIT_MS, CONNECTED_RETURN_MS
-from perdure.engine.commands.apply_version import STEP_OWNERS
+from perdure.engine.commands.apply_version import STEP_OWNERS, STEP_TIMEOUTS
 from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import (
     Completed,
@@ -31,7 +31,13 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import StartFence, Workers, WorkerState
-from perdure.proto.step_reports import NO_STEPS, StepReport, encode_report, without_delays
+from perdure.proto.step_reports import (
+    NO_STEPS,
+    StepReport,
+    decode_report,
+    encode_report,
+    without_delays,
+)
 
 
 class _Owner(NamedTuple):
@@ -174,6 +180,8 @@ class StepOwners:
         """
         steps = None
         if report != NO_STEPS:
+            if self._store.apply_version < STEP_TIMEOUTS:
+                report = decode_report(encode_report(report))  # drops the timeout
             steps = RunningSteps(worker if report.step else None, encode_report(report))
         was_recorded = self._is_recorded(invocation, self._store.invocations.get(invocation))
         can_record = self._store.apply_version >= STEP_OWNERS

@@ -8,7 +8,10 @@ import asyncio
 import weakref
 from collections.abc import Callable
 from functools import partial
+from math import ceil, inf
 from typing import TYPE_CHECKING, Protocol
+
+from msgspec.structs import asdict
 
 from perdure.core.limits import RECORDED_ATTEMPTS_MAX, STEP_LASTING_MS
 from perdure.proto.step_reports import (
@@ -17,6 +20,7 @@ from perdure.proto.step_reports import (
     StepFailure,
     StepProgress,
     StepReport,
+    TimedReport,
 )
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
@@ -26,6 +30,8 @@ if TYPE_CHECKING:
 
 # How long the result of a step that outlived its attempt is retained for the next attempt.
 STEP_RESULT_KEPT_MS = 300_000
+# A longer timeout, such as `sys.maxsize`, stands for none, and might not fit in a report.
+_TIMEOUT_S_MAX = 2**32
 
 
 class LiveStep(Protocol):
@@ -54,6 +60,11 @@ class LiveStep(Protocol):
 
     @property
     def is_running(self) -> bool: ...
+
+    @property
+    def timeout_s(self) -> float:
+        """How long the step may be silent before one of its timeouts stops it, or infinity."""
+        ...
 
     @property
     def blocked_limits(self) -> list[Limit]:
@@ -238,6 +249,7 @@ class KeptResult:
 
     is_running = is_queued = is_awaiting_retry = False
     slot_taken_at_ms = 0
+    timeout_s = inf
     awaited_limit: Limit | None = None
     failure: StepFailure | None = None
 
@@ -289,7 +301,7 @@ def make_report(
     is_lasting = is_old or is_stopping or is_failing or bool(values or counts)
     failure = next((step.failure for step in running if step.failure is not None), None)
     since_ms, awaited = oldest.slot_taken_at_ms or oldest.started_at_ms, oldest.awaited_limit
-    return StepReport(
+    report = StepReport(
         oldest.name,
         since_ms,
         is_stopping,
@@ -302,6 +314,9 @@ def make_report(
         attempt=oldest.failed_attempts + 1,
         retry_at_ms=oldest.retry_at_ms,
     )
+    if is_lasting and awaited is None and (timeout_s := oldest.timeout_s) < _TIMEOUT_S_MAX:
+        return TimedReport(**asdict(report), timeout_ms=ceil(timeout_s * 1000))
+    return report
 
 
 def _rank(step: LiveStep) -> tuple[bool, int, int]:

@@ -180,6 +180,11 @@ class StepExecution:
         return describe_function(self._step.function)
 
     @property
+    def timeout_s(self) -> float:
+        limits = self._step.options.timeout, self._step.options.stall_timeout
+        return min((to_seconds("timeout", each) for each in limits if each), default=inf)
+
+    @property
     def stop_grace_s(self) -> float:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 

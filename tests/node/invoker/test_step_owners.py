@@ -9,14 +9,22 @@ from tests.engine.entries import SERVICE, exclusive, run
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import CLAIMS_WAIT_MS, CONNECTED_RETURN_MS
-from perdure.engine.commands.apply_version import STEP_OWNERS, VERSIONS
+from perdure.engine.commands.apply_version import STEP_OWNERS, STEP_TIMEOUTS, VERSIONS
 from perdure.engine.commands.commands import Kill, RaiseApplyVersion
 from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import Invoked, RunningSteps, Target, Worker, lock_of
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
 from perdure.node.invoker.step_owners import StepOwners
-from perdure.proto.step_reports import NO_STEPS, StepProgress, StepReport, encode_report
+from perdure.node.invoker.wakeups import wake_index_of
+from perdure.proto.step_reports import (
+    NO_STEPS,
+    StepProgress,
+    StepReport,
+    TimedReport,
+    decode_report,
+    encode_report,
+)
 
 FIRST, SECOND = Worker("first", "dp_1"), Worker("second", "dp_1")
 YOUNG, LASTING = StepReport("export", 1), StepReport("export", 1, is_lasting=True)
@@ -131,6 +139,15 @@ def test_only_lasting_steps_and_their_end_are_recorded(leader: Leader) -> None:
     assert report(LASTING) == ReportSteps(RunningSteps(FIRST, encode_report(LASTING)))
     assert report(NO_STEPS) == ReportSteps(None)
     assert report(YOUNG) is None
+
+
+@pytest.mark.parametrize("version", [STEP_TIMEOUTS - 1, STEP_TIMEOUTS])
+def test_timeout_is_recorded_only_from_its_apply_version(version: int) -> None:
+    leader, timed = Leader(version), TimedReport("export", 1, is_lasting=True, timeout_ms=9)
+    steps = leader.row(leader.run_step(timed)).progress.steps
+    assert steps is not None and wake_index_of(steps) is None
+    assert steps.report == encode_report(timed if version == STEP_TIMEOUTS else LASTING)
+    assert decode_report(steps.report) == LASTING
 
 
 def test_progress_without_a_running_step_has_no_owner(leader: Leader) -> None:
