@@ -11,7 +11,20 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from perdure.admin.maintenance.node_components import NodeComponents
-from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    linked_problem,
+    list_spans,
+)
+from perdure.admin.maintenance.problem_types import (
+    LISTED_MAX,
+    Problem,
+    ProblemAction,
+    Severity,
+    Spans,
+    list_names,
+)
 from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES
@@ -28,7 +41,14 @@ from perdure.node.workers.crash_loops import summarize_failure
 SLOW_QUEUE_MS = 60_000
 
 
-Failing = Mapping[str, str]
+class LinkedReason(NamedTuple):
+    """The reason for a failure, with its own links or buttons."""
+
+    text: Spans
+    actions: tuple[ProblemAction, ...] = ()
+
+
+Failing = Mapping[str, str | LinkedReason]
 """Maps the name of each failing item to the reason for its failure."""
 
 _WORKER_LABELS = {
@@ -49,6 +69,12 @@ class Component(NamedTuple):
     # What the operator should do next.
     advice: str
     severity: Severity = Severity.WARNING
+    # The kind of link for the items, if the web UI has a page for them.
+    kind: str = ""
+    # The verb of each item's button, if any.
+    verb: str = ""
+    # Replaces ``advice`` in the web UI, where links and buttons take the place of commands.
+    page_advice: Spans = ()
 
 
 def find_failing(node: NodeComponents) -> dict[str, Failing]:
@@ -66,17 +92,26 @@ def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
     the same error are reported as one problem.
     """
     for name, failing in by_part.items():
-        part, by_reason = PARTS[name], defaultdict[str, list[str]](list)
+        part, by_reason = PARTS[name], defaultdict[str | LinkedReason, list[str]](list)
         for subject, reason in failing.items():
             by_reason[reason].append(subject)
         for reason, names in by_reason.items():
-            what = f"{part.what.format(list_names(sorted(names)))}: {reason}"
-            yield Problem(part.severity, what, part.advice)
+            yield _describe(part, sorted(names), reason)
 
 
 def count_worker_problems(by_part: Mapping[str, Failing]) -> dict[str, int]:
     """Returns the number of workers with each kind of problem, keyed by metric label."""
     return {label: len(by_part.get(part, ())) for part, label in _WORKER_LABELS.items()}
+
+
+def _describe(part: Component, names: list[str], reason: str | LinkedReason) -> Problem:
+    ids = {name: _subscription_of(name) if part.kind == "subscription" else name for name in names}
+    listed = list_spans(link(part.kind, ids[name], name) if part.kind else name for name in names)
+    text, actions = LinkedReason(compose("{}", reason)) if isinstance(reason, str) else reason
+    if part.verb:
+        actions += tuple(ProblemAction(part.verb, part.kind, ids[n]) for n in names[:LISTED_MAX])
+    what = compose(part.what + ": {}", listed, text)
+    return linked_problem(part.severity, what, compose(part.advice), part.page_advice, actions)
 
 
 def _sources(node: NodeComponents, running: RuntimeStatistics) -> Failing:
@@ -118,14 +153,27 @@ def _outbox_policies(_: NodeComponents, running: RuntimeStatistics) -> Failing:
 
 
 def _parked(_: NodeComponents, running: RuntimeStatistics) -> Failing:
-    counts = Counter[str]()
+    counts, retries = Counter[str](), defaultdict[str, list[ProblemAction]](list)
     for part in running.sources.parts:
-        counts[_name(part.source, part.subscription)] += part.parked_count
-    return {name: f"{count} so far" for name, count in counts.items() if count}
+        if part.parked_count:
+            name = _name(part.source, part.subscription)
+            counts[name] += part.parked_count
+            retries[name].append(
+                ProblemAction("retry", "subscription", part.subscription, part.part)
+            )
+    return {
+        name: LinkedReason(compose(f"{count} so far"), tuple(retries[name][:LISTED_MAX]))
+        for name, count in counts.items()
+    }
 
 
 def _name(source: str, subscription: str) -> str:
     return f"{source} ({subscription})"
+
+
+def _subscription_of(name: str) -> str:
+    """Returns the ID that ``_name`` has appended, whatever the source is called."""
+    return name.rpartition("(")[2].removesuffix(")")
 
 
 def _hooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
@@ -204,8 +252,9 @@ def _blocked_slots(node: NodeComponents, _: RuntimeStatistics) -> Failing:
 
 
 def _long_journals(_: NodeComponents, running: RuntimeStatistics) -> Failing:
+    length = f"{LONG_JOURNAL_ENTRIES:,} entries or more"
     return {
-        handler: f"{id} has {LONG_JOURNAL_ENTRIES:,} entries or more"
+        handler: LinkedReason(compose("{} has {}", link("invocation", id), length))
         for partition in running.partitions
         for handler, id in partition.leader.invoker.long_journals.items()
     }
@@ -291,62 +340,91 @@ PARTS = {
         "{} can't be read",
         "reading resumes automatically once the cause is fixed. `perdure subscriptions describe "
         "ID` shows the progress",
+        kind="subscription",
+        page_advice=compose("reading resumes automatically once the cause is fixed"),
     ),
     "paused sources": Component(
         _paused_sources,
         "the subscription to {} is paused",
         "run `perdure subscriptions resume ID`, or remove the subscription",
+        kind="subscription",
+        verb="resume",
+        page_advice=compose("resume or remove the subscription"),
     ),
     "outbox rows": Component(
         _outbox_rows,
         "rows are waiting in {}",
         "register the handlers, or correct or delete the rows. Delivery resumes automatically",
+        kind="subscription",
     ),
     "outbox policies": Component(
         _outbox_policies,
         "rows may be stuck in {}",
         "make sure that the table's policies let the role select, update and delete every row. "
         "This clears once rows are delivered and deleted",
+        kind="subscription",
     ),
     "parked": Component(
         _parked,
         "records of {} can't be turned into invocations and have been parked",
         "run `perdure subscriptions parked ID` to see why, then use --retry or --drop",
+        kind="subscription",
+        page_advice=compose(
+            "run `perdure subscriptions parked ID` to see why, then retry them or use --drop"
+        ),
     ),
     "hooks": Component(
         _hooks,
         "the hook {} can't reach its receiver",
         "fix the receiver or the hook; deliveries are retried automatically. See `perdure hooks "
         "describe NAME`",
+        kind="hook",
+        page_advice=compose("fix the receiver or the hook; deliveries are retried automatically"),
     ),
     "webhooks": Component(
         _webhooks,
         "the webhook {} rejected its last request",
         "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
         "the event. This clears when a request is accepted, or after a day",
+        kind="hook",
+        page_advice=compose(
+            "compare its settings with the sender's, then resend the event. This clears when a "
+            "request is accepted, or after a day"
+        ),
     ),
     "webhook keys": Component(
         _webhook_keys,
         "the webhook {} received events without a key, so they all went to the same object",
         "compare its key (`perdure webhooks describe NAME`) with the sender's events. This clears "
         "when you change the webhook, or a day after the last such event",
+        kind="hook",
+        page_advice=compose(
+            "compare its key with the sender's events. This clears when you change the webhook, "
+            "or a day after the last such event"
+        ),
     ),
     "schedules": Component(
         _schedules,
         "the schedule {} is failing",
         "`perdure schedules describe NAME` shows its runs and why they failed",
+        kind="schedule",
+        page_advice=compose("open the schedule to see its runs and why they failed"),
     ),
     "stream workers": Component(
         _stream_workers,
         "the consumer of the stream subscription {} can't be called",
         "fix the consumer. Calls are retried automatically; to retry now, run `perdure streams "
         "subscriptions retry NAME`",
+        kind="stream_subscription",
+        verb="retry",
+        page_advice=compose("fix the consumer. Calls are retried automatically"),
     ),
     "workers": Component(
         _workers,
         "worker {} is frozen",
         "look for blocking code in an async handler or step, for example with `py-spy dump --pid "
         "PID`. If the worker doesn't recover, kill it: its invocations continue on another worker",
+        kind="worker",
     ),
     "crash loops": Component(
         _crash_loops,
@@ -365,18 +443,21 @@ PARTS = {
         "worker {} is still running abandoned steps",
         "make the step check `current_step().is_cancelled`, or give it process=True. A supervised "
         "worker is replaced once its other steps have finished. Restart any other worker",
+        kind="worker",
     ),
     "blocked slots": Component(
         _blocked_slots,
         "worker {} may be deadlocked",
         "make those calls from the handler, which holds no slot while it waits. To break a "
         "deadlock now, cancel the invocations of those steps",
+        kind="worker",
     ),
     "long journals": Component(
         _long_journals,
         "an invocation of {} has a very long journal",
         "every attempt replays the whole journal. Call continue_as_new() in the handler instead "
         "of looping forever, or split a large batch into several invocations",
+        kind="service",
     ),
     "slow queues": Component(
         _slow_queues,
@@ -385,6 +466,13 @@ PARTS = {
         "raise their concurrency or invoker.concurrent-invocations-max, or fix the invocations "
         "that are stuck or failing ahead of them",
         Severity.NOTE,  # A backlog that has stopped moving gets a warning from ``stalls.py``.
+        kind="service",
+        page_advice=compose(
+            "see what {} are waiting for. Add workers, raise their concurrency or "
+            "invoker.concurrent-invocations-max, or fix the invocations that are stuck or "
+            "failing ahead of them",
+            link("status", "ready", "the ready invocations"),
+        ),
     ),
     "issuers": Component(
         _issuers,

@@ -11,10 +11,21 @@ import msgspec
 
 from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.checks.problems import check_problems
-from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    linked_problem,
+    list_spans,
+    moment,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    ProblemAction,
+    Severity,
+    list_names,
+)
 from perdure.admin.maintenance.stalls import Stall, stall_problems
 from perdure.core.ids import format_invocation_id
-from perdure.core.timestamps import format_time
 from perdure.engine.tables.ruleset import ServicePause
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait
@@ -26,6 +37,11 @@ from perdure.proto.check_exchange import CheckReport
 
 _MESSAGE_CHARACTERS = 1_000
 _HOSTS_LISTED_MAX = 10
+_HOST_ADVICE = (
+    "check the name, or start a worker on that host. If the host will not return, {}. To let "
+    "cancelled, expired and replaced invocations end without their host, set "
+    "invoker.missing-host-timeout"
+)
 _NO_HANDLER = "the connected workers have no such handler, so it may have been renamed or removed"
 
 
@@ -70,6 +86,8 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     pauses: dict[str, ServicePause] = {}
     # The stalled queues, also for any kind of deployment.
     stalls: tuple[Stall, ...] = ()
+    # The number of waiting invocations by service. Counted only while a service has no worker.
+    waiting: dict[str, int] = {}
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -112,10 +130,13 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
 def pause_problems(findings: HandlerFindings) -> Iterator[Problem]:
     """Yields a warning for each paused service or handler, so that none is forgotten."""
     for target, pause in sorted(findings.pauses.items()):
-        yield Problem(
+        subject, since = link("service", target), moment(pause.since_ms)
+        yield linked_problem(
             Severity.WARNING,
-            f"{target} is paused: no attempt has started since {format_time(pause.since_ms)}",
-            f"to let its calls run, use `perdure services resume {target}`",
+            compose("{} is paused: no attempt has started since {}", subject, since),
+            compose("to let its calls run, use `perdure services resume {}`", target),
+            compose("resume it to let its calls run"),
+            [ProblemAction("resume", "service", target)],
         )
 
 
@@ -125,13 +146,10 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     ``name`` is the name of the reporting node.
     """
     absent = sorted(service for service, count in findings.processes.items() if not count)
-    if absent:
-        yield Problem(
-            Severity.WARNING,
-            f"no worker for {list_names(absent)} is connected to {name}: calls are waiting",
-            "start the program, or check its log to see why it can't start or connect. If you no "
-            "longer need it, remove it with `perdure deployments remove`",
-        )
+    if needed := [service for service in absent if findings.waiting.get(service)]:
+        yield _of_absent(needed, name, ": calls are waiting")
+    if idle := [service for service in absent if not findings.waiting.get(service)]:
+        yield _of_absent(idle, name, "")
     yield from _host_problems(findings.missing_hosts, name)
     yield from stall_problems(findings.stalls)
     stuck = Counter[str]()
@@ -139,19 +157,37 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
         stuck[each.handler] += each.count
     for report in findings.checks:
         yield from check_problems(report, name, stuck)
-    for incompatibility in findings.incompatibilities:
-        waits = (
-            "1 invocation is waiting"
-            if incompatibility.count == 1
-            else (f"{incompatibility.count} invocations are waiting")
-        )
-        yield Problem(
-            Severity.WARNING,
-            f"{waits} for compatible code, for example {incompatibility.example} of "
-            f"{incompatibility.handler}: {incompatibility.message}",
-            "deploy a version that is compatible with the journal, such as the previous one (see "
-            "`perdure check`), or cancel or kill the invocation",
-        )
+    yield from map(_of_incompatibility, findings.incompatibilities)
+
+
+def _of_absent(services: list[str], name: str, effect: str) -> Problem:
+    listed = list_spans(link("service", service) for service in services)
+    return linked_problem(
+        Severity.WARNING,
+        compose("no worker for {} is connected to {}{}", listed, name, effect),
+        compose(
+            "start the program, or check its log to see why it can't start or connect. If you no "
+            "longer need it, remove it with `perdure deployments remove`"
+        ),
+    )
+
+
+def _of_incompatibility(group: Incompatibility) -> Problem:
+    what = compose(
+        "{} waiting for compatible code, for example {} of {}: {}",
+        "1 invocation is" if group.count == 1 else f"{group.count} invocations are",
+        link("invocation", group.example),
+        link("service", group.handler),
+        group.message,
+    )
+    advice = compose(
+        "deploy a version that is compatible with the journal, such as the previous one (see "
+        "`perdure check`), or cancel or kill the invocation"
+    )
+    # A button for the example would seem to apply to the whole group.
+    verbs = ("cancel", "kill") if group.count == 1 else ()
+    actions = [ProblemAction(verb, "invocation", group.example) for verb in verbs]
+    return linked_problem(Severity.WARNING, what, advice, actions=actions)
 
 
 def _message(session: InvocationSession) -> str:
@@ -174,16 +210,20 @@ def _describe_host(host: str, count: int, waits: list[HostWait]) -> MissingHost:
 def _host_problems(hosts: tuple[MissingHost, ...], name: str) -> Iterator[Problem]:
     for host, count, example, pools in map(msgspec.structs.astuple, hosts[:_HOSTS_LISTED_MAX]):
         waiting = "1 invocation is" if count == 1 else f"{count} invocations are"
-        what = f"{waiting} waiting on {name} for a worker on host {host}, for example {example}"
+        subject = f"{waiting} waiting on {name} for a worker on host {host}"
+        what = compose("{}, for example {}", subject, link("invocation", example))
         if pools:
-            what += f". This uses up slots in {list_names(pools)}, which can delay other calls"
-        yield Problem(
+            listed = list_spans(link("pool", pool) for pool in pools)
+            what += compose(". This uses up slots in {}, which can delay other calls", listed)
+        command = f"perdure invocations move --from {shlex.quote(host)} --to HOST"
+        # The web UI moves only one invocation at a time.
+        remedy = "move the invocation" if count == 1 else compose("run `{}`", command)
+        yield linked_problem(
             Severity.WARNING,
             what,
-            "check the name, or start a worker on that host. If the host will not return, run: "
-            f"perdure invocations move --from {shlex.quote(host)} --to HOST. To let cancelled, "
-            "expired and replaced invocations end without their host, set "
-            "invoker.missing-host-timeout",
+            compose(_HOST_ADVICE, f"run: {command}"),
+            compose(_HOST_ADVICE, remedy),
+            [ProblemAction("move", "invocation", example)] if count == 1 else [],
         )
     if others := [each.host for each in hosts[_HOSTS_LISTED_MAX:]]:
         yield Problem(

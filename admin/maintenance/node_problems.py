@@ -5,7 +5,15 @@ from collections.abc import Iterator, Sequence
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, Silence
 from perdure.admin.maintenance.failure_domains import down_domains
 from perdure.admin.maintenance.node_shortage import needs_recovery, recover_command
-from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.problem_text import (
+    compose,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    ProblemAction,
+    Severity,
+    list_names,
+)
 from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import NodeRole, StorageState, WorkerState
@@ -184,6 +192,8 @@ def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
             f"{name} accepts partitions, but its storage is disabled: it stores no log records",
             f"enable it: perdure nodes undrain {name}",
             nodes=(name,),
+            advice_spans=compose("undrain the node to enable it"),
+            actions=(ProblemAction("undrain", "node", name),),
         )
     if value.worker is not WorkerState.ACTIVE and not status.is_single_node:
         yield Problem(
@@ -192,4 +202,5 @@ def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
             f"undrain the node to keep it, or finish the removal: perdure nodes remove {name} "
             "--drain",
             nodes=(name,),
+            actions=(ProblemAction("undrain", "node", name),),
         )

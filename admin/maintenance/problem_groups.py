@@ -6,10 +6,18 @@ list.
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import partial
+from operator import methodcaller
 
 from msgspec.structs import replace
 
-from perdure.admin.maintenance.problem_types import Problem, list_names
+from perdure.admin.maintenance.problem_text import (
+    reword,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    list_names,
+)
 
 _NODES = "\0"  # a placeholder for the reporting nodes in a description
 
@@ -26,18 +34,20 @@ def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, P
         # After a preposition, a list of names needs no other change to the sentence.
         own_name = re.compile(rf"\b(on|of|to) {re.escape(name)}(?![\w-]|\.\w)")
         for problem in reported:
-            template = own_name.sub(rf"\1 {_NODES}", problem.what)
-            alike.setdefault((template, problem.advice), []).append((name, problem))
+            template = reword(problem, partial(own_name.sub, rf"\1 {_NODES}"))
+            alike.setdefault((template.what, problem.advice), []).append((name, template))
     merged = []
-    for (template, _), group in alike.items():
+    for (what, _), group in alike.items():
         names, parts = [name for name, _ in group], [problem for _, problem in group]
-        is_named = re.search(rf"(?<!\S){re.escape(names[0])}[:,.]?(?!\S)", parts[0].what)
-        if not is_named and set(names) != set(reports):
-            template += f" (reported by {_NODES})"
+        listed, first = list_names(dict.fromkeys(names)), what.replace(_NODES, names[0])
+        is_named = re.search(rf"(?<!\S){re.escape(names[0])}[:,.]?(?!\S)", first)
+        suffix = "" if is_named or set(names) == set(reports) else f" (reported by {listed})"
+        # Nodes before release 0.10.0 send no spans.
+        template = max(parts, key=lambda part: bool(part.advice_spans))
         problem = replace(
-            parts[0],
+            reword(template, methodcaller("replace", _NODES, listed), suffix),
             severity=min(part.severity for part in parts),
-            what=template.replace(_NODES, list_names(dict.fromkeys(names))),
+            actions=tuple(dict.fromkeys(each for part in parts for each in part.actions)),
             nodes=tuple(sorted({name for part in parts for name in part.nodes})),
             caused_by=tuple(sorted({name for part in parts for name in part.caused_by})),
             consequences=_in_order(each for part in parts for each in part.consequences),

@@ -5,7 +5,7 @@ from enum import IntEnum
 
 import msgspec
 
-_LISTED_MAX = 8
+LISTED_MAX = 8
 
 
 class Severity(IntEnum):
@@ -17,6 +17,33 @@ class Severity(IntEnum):
     WARNING = 1
     # An operator's change is still in progress, or a default setting may be unsuitable.
     NOTE = 2
+
+
+class TextSpan(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A piece of a problem's text.
+
+    `kind` is `text`, `code` or `time`, or the kind of item that `name` identifies, such as
+    `invocation`, `service` or `pool`. Display an unknown kind as text.
+    """
+
+    kind: str
+    text: str
+    name: str = ""
+
+
+Spans = tuple[TextSpan, ...]
+
+
+class ProblemAction(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An operation that may fix a problem, such as `resume` for the `service` called `name`.
+
+    `part` is the part of a subscription that it applies to. Ignore an unknown `verb` or `kind`.
+    """
+
+    verb: str
+    kind: str
+    name: str
+    part: str = ""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -34,6 +61,10 @@ class Problem(msgspec.Struct, frozen=True):
     caused_by: tuple[str, ...] = ()
     # The problems that are listed below this one.
     consequences: tuple["Problem", ...] = ()
+    # The description, advice and buttons for the web UI (see ``problem_text.py``).
+    what_spans: Spans = ()
+    advice_spans: Spans = ()
+    actions: tuple[ProblemAction, ...] = ()
 
 
 def list_partitions(numbers: list[int]) -> str:
@@ -44,5 +75,5 @@ def list_partitions(numbers: list[int]) -> str:
 def list_names(names: Iterable[str]) -> str:
     """Joins names with commas, abbreviating a long list with "and N more"."""
     listed = list(names)
-    more = len(listed) - _LISTED_MAX
-    return ", ".join(listed[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+    more = len(listed) - LISTED_MAX
+    return ", ".join(listed[:LISTED_MAX]) + (f" and {more} more" if more > 0 else "")

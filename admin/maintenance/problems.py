@@ -27,7 +27,18 @@ from perdure.admin.maintenance.node_shortage import (
 from perdure.admin.maintenance.partition_problems import partition_problems, replica_problems
 from perdure.admin.maintenance.pending_features import held_back_problems
 from perdure.admin.maintenance.problem_groups import group_problems
-from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    linked_problem,
+    reword,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    ProblemAction,
+    Severity,
+    list_names,
+)
 from perdure.admin.maintenance.zone_problems import outage_problems, zone_problems
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.membership import MemberState
@@ -80,8 +91,10 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
     own += [*_of_access_files(status), *certificate_problems(status), *backup_problems(status)]
     own += handler_problems(status.findings.handlers, name)
     own += part_problems(status.findings.failing)
-    return detected + [
-        replace(each, what=status.with_names(each.what), is_of_node=True) for each in own
+    detected += (replace(reword(each, status.with_names), is_of_node=True) for each in own)
+    # Advice that quotes users' words already has spans. The rest serves as its own template.
+    return [
+        replace(each, advice_spans=each.advice_spans or compose(each.advice)) for each in detected
     ]
 
 
@@ -304,9 +317,19 @@ def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
         for kind, (severity, what, advice) in _LOG_FINDINGS.items():
             is_covered = kind == "under_replicated" and check.count("missing")
             if (count := check.count(kind)) and not is_covered:
-                where = f"{count} record{'s' * (count != 1)} of partition {check.partition}"
-                detail = Problem(severity, where, advice)
-                yield Problem(severity, what, advice, consequences=(detail,))
+                number = str(check.partition)
+                partition = link("partition", number, f"partition {number}")
+                where = compose("{} of {}", f"{count} record{'s' * (count != 1)}", partition)
+                page_advice = advice.removesuffix(": perdure log verify")
+                verify = ProblemAction("verify", "partition", number)
+                yield Problem(
+                    severity,
+                    what,
+                    advice,
+                    consequences=(linked_problem(severity, where, compose(advice)),),
+                    advice_spans=compose(page_advice),
+                    actions=(verify,) if page_advice != advice else (),
+                )
 
 
 def _voters(status: ClusterStatus) -> list[NodeStatus]:

@@ -4,8 +4,11 @@ The admin API uses ``MaintenanceService.access``, and the cluster metrics are re
 ``MaintenanceService.statistics``.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
+
+from msgspec.structs import replace
 
 from perdure.admin.maintenance.certificates import CertificateReader
 from perdure.admin.maintenance.cluster_access import ClusterAccess
@@ -98,6 +101,13 @@ class MaintenanceService:
         status = next(each for each in self.status().partitions if each.partition == partition)
         return min((replica.durable_lsn for replica in status.replicas), default=0)
 
+    def _find_handlers(self) -> HandlerFindings:
+        findings, waiting = self._read_handlers(), Counter[str]()
+        if not all(findings.processes.values()):
+            for leader in (local.leader for local in self._runtime.partitions):
+                waiting += leader.invoker.count_waiting() + leader.timers.count_waiting()
+        return replace(findings, waiting=waiting)
+
     def _late_backup(self) -> BackupStatistics | None:
         """Returns the status of continuous backup if it has fallen behind."""
         scheduler, interval_ms = self._node.snapshotter, self._node.config.snapshots.log_interval_ms
@@ -121,7 +131,7 @@ class MaintenanceService:
             authenticators.store.file_digests,
             authenticators.rejected_addresses(now_ms),
             tuple(sorted(authenticators.headers.credentials)),
-            self._read_handlers(),
+            self._find_handlers(),
             find_failing(self._node),
             self._late_backup(),
             has_snapshot_conflict=snapshotter is not None and snapshotter.has_conflict,

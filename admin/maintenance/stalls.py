@@ -10,8 +10,19 @@ from typing import Literal, get_args
 
 import msgspec
 
-from perdure.admin.maintenance.problem_types import Problem, Severity
-from perdure.core.timestamps import format_time
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    link_target,
+    linked_problem,
+    moment,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    ProblemAction,
+    Severity,
+    Spans,
+)
 
 # A step is overdue once it has been silent for this multiple of its usual duration.
 OVERDUE_FACTOR = 5
@@ -28,18 +39,22 @@ _SUBJECTS: dict[QueueKind, str] = {
     "schedule": "the schedule {} is stalled: an earlier run hasn't finished",
 }
 _ADVICE: dict[Cause, str] = {
-    "hung": "cancel the invocation, and give the step a timeout. If the step is only slow, make it "
-    "report its progress. See `perdure invocations describe {}`",
-    "failing": "fix the error, or cancel the invocation. See `perdure invocations describe {}`",
-    "paused": "resume or cancel the invocation. See `perdure invocations describe {}`",
-    "deadlock": "cancel one of the invocations that `perdure invocations describe {}` lists",
+    "hung": "cancel the invocation, and give the step a timeout if it has none. If the step is "
+    "only slow, make it report its progress",
+    "failing": "fix the error, or cancel the invocation",
+    "paused": "resume or cancel the invocation",
+    "deadlock": "cancel one of the invocations in the cycle",
 }
+_TIMED_OUT_ADVICE = (
+    "the step's timeout hasn't stopped it: check its worker, or cancel the invocation"
+)
 
 
 class InvocationProgress(msgspec.Struct, frozen=True, kw_only=True):
     """What an invocation is doing, and when it last advanced.
 
     - `usual_ms` is how long `step` usually takes, or 0 if that is unknown.
+    - `timeout_ms` is how long a running `step` may be silent, or 0 if no timeout is known.
     - `awaited` lists invocations that it is waiting for. It is empty if something else, such as a
       signal, can end the wait.
     - `needs_all` is false if one of their results is enough.
@@ -51,6 +66,7 @@ class InvocationProgress(msgspec.Struct, frozen=True, kw_only=True):
     advanced_at_ms: int
     step: str = ""
     usual_ms: int = 0
+    timeout_ms: int = 0
     awaited: tuple[str, ...] = ()
     needs_all: bool = False
 
@@ -95,7 +111,9 @@ def find_stall(
             return verdicts[id]
         if (invocation := progress.get(id)) is None:
             return None
-        expected_ms = max(queue.grace_ms, OVERDUE_FACTOR * invocation.usual_ms)
+        expected_ms = max(
+            queue.grace_ms, OVERDUE_FACTOR * invocation.usual_ms, invocation.timeout_ms
+        )
         if now_ms - invocation.advanced_at_ms < expected_ms:
             return None
         if (state := invocation.state) != "waiting":
@@ -124,25 +142,33 @@ def stall_problems(stalls: Iterable[Stall]) -> Iterator[Problem]:
     for stall in stalls:
         groups[stall.queue.kind, stall.queue.name].append(stall)
     for (kind, name), (stall, *others) in [*groups.items()][:_PROBLEMS_MAX]:
-        what = f"{_SUBJECTS[kind].format(name)}. {_describe(stall)}"
-        if others:
-            what += f". At least {len(others) + 1} objects are stalled"
-        yield Problem(Severity.WARNING, what, _ADVICE[stall.cause].format(stall.blocker.id))
+        queue = link("service" if kind in ("slots", "object") else kind, name)
+        more = f". At least {len(others) + 1} objects are stalled" if others else ""
+        id = stall.blocker.id
+        advice = _TIMED_OUT_ADVICE if stall.blocker.timeout_ms else _ADVICE[stall.cause]
+        verbs = ("resume", "cancel") if stall.cause == "paused" else ("cancel",)
+        yield linked_problem(
+            Severity.WARNING,
+            compose(_SUBJECTS[kind] + ". {}{}", queue, _describe(stall), more),
+            compose("{}. See `perdure invocations describe {}`", advice, id),
+            compose(advice),
+            [ProblemAction(verb, "invocation", id) for verb in verbs],
+        )
     if len(groups) > _PROBLEMS_MAX:
         what = f"only {_PROBLEMS_MAX} of {len(groups)} stalled queues are listed"
         yield Problem(Severity.WARNING, what, "look for `queue.stalled` in the log")
 
 
-def _describe(stall: Stall) -> str:
+def _describe(stall: Stall) -> Spans:
     blocker, holder = stall.blocker, stall.queue.holders[0]
-    subject = f"{blocker.id} of {blocker.target}"
+    subject = compose("{} of {}", link("invocation", blocker.id), link_target(blocker.target))
     if blocker.id != holder:
-        subject = f"{holder} is waiting for {subject}, which"
+        subject = compose("{} is waiting for {}, which", link("invocation", holder), subject)
     step = f" in step {blocker.step!r}" if blocker.step else ""
-    conditions: dict[Cause, str] = {
-        "hung": f"has made no progress{step} since {format_time(blocker.advanced_at_ms)}",
+    conditions: dict[Cause, str | Spans] = {
+        "hung": compose("has made no progress{} since {}", step, moment(blocker.advanced_at_ms)),
         "failing": f"keeps failing{step}",
         "paused": "is paused",
         "deadlock": "is deadlocked",
     }
-    return f"{subject} {conditions[stall.cause]}"
+    return compose("{} {}", subject, conditions[stall.cause])

@@ -34,8 +34,8 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "no worker for {{ $labels.service }} is connected to {{ $labels.node_name }}, so calls are waiting"
-          description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected."
+          summary: "no worker for {{ $labels.service }} is connected to {{ $labels.node_name }}"
+          description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected, and `perdure cluster status` whether calls are waiting."
       - alert: PerdureWorkerFrozen
         expr: max by (cluster_name) (perdure_worker_problems{problem="frozen"}) > 0
         for: 2m

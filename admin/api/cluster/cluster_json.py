@@ -18,7 +18,7 @@ from perdure.admin.maintenance.cluster_status import (
 )
 from perdure.admin.maintenance.failure_domains import find_zones
 from perdure.admin.maintenance.node_problems import removal_blockers
-from perdure.admin.maintenance.problem_types import Severity
+from perdure.admin.maintenance.problem_types import ProblemAction, Severity, TextSpan
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leader_zones import leader_zones
 
@@ -119,6 +119,7 @@ class Consequence(msgspec.Struct):
 
     severity: Severities
     what: str
+    what_spans: Given[list[TextSpan]] = UNSET
 
 
 class Problem(msgspec.Struct):
@@ -129,6 +130,8 @@ class Problem(msgspec.Struct):
     - `nodes` lists the nodes that the problem takes out of service.
     - `caused_by` lists the nodes whose own problems may explain this one. It is present only if the
       problems haven't been grouped by cause.
+    - `what_spans` is `what`, divided into text, links and times.
+    - `advice_spans` is the advice for a web page, where links and `actions` replace commands.
     """
 
     severity: Severities
@@ -138,6 +141,9 @@ class Problem(msgspec.Struct):
     consequences: Given[list[Consequence]] = UNSET
     nodes: Given[list[str]] = UNSET
     caused_by: Given[list[str]] = UNSET
+    what_spans: Given[list[TextSpan]] = UNSET
+    advice_spans: Given[list[TextSpan]] = UNSET
+    actions: Given[list[ProblemAction]] = UNSET
 
 
 class Cluster(msgspec.Struct, kw_only=True):
@@ -190,7 +196,10 @@ def cluster_json(status: ClusterStatus) -> Cluster:
 
 def problem_json(problem: problem_types.Problem, node: str | None = None) -> Problem:
     """Converts a problem to its API representation. ``node`` is the node that detected it."""
-    below = [Consequence(each.severity.name.lower(), each.what) for each in problem.consequences]
+    below = [
+        Consequence(each.severity.name.lower(), each.what, [*each.what_spans] or UNSET)
+        for each in problem.consequences
+    ]
     return Problem(
         problem.severity.name.lower(),
         problem.what,
@@ -199,6 +208,9 @@ def problem_json(problem: problem_types.Problem, node: str | None = None) -> Pro
         below or UNSET,
         [*problem.nodes] or UNSET,
         [*problem.caused_by] or UNSET,
+        [*problem.what_spans] or UNSET,
+        [*problem.advice_spans] or UNSET,
+        [*problem.actions] or UNSET,
     )
 
 

@@ -121,9 +121,17 @@ def _own_problems(report: NodeReport) -> Iterable[Problem]:
                 nodes=tuple(each.nodes or ()),
                 caused_by=tuple(each.caused_by or ()),
                 consequences=tuple(
-                    Problem(Severity[below.severity.upper()], below.what, each.advice)
+                    Problem(
+                        Severity[below.severity.upper()],
+                        below.what,
+                        each.advice,
+                        what_spans=tuple(below.what_spans or ()),
+                    )
                     for below in each.consequences or ()
                 ),
+                what_spans=tuple(each.what_spans or ()),
+                advice_spans=tuple(each.advice_spans or ()),
+                actions=tuple(each.actions or ()),
             )
 
 

@@ -21,7 +21,7 @@ from perdure.core.ids import InvocationId, partition_key_of
 from perdure.engine.tables.invocations import Completed, Inboxed, Scheduled, modified_at_ms
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
-from perdure.proto.step_reports import NO_STEPS
+from perdure.proto.step_reports import decode_timed_report
 
 # The number of invocations that are read in one request, or without yielding to the event loop.
 _BATCH = 50
@@ -98,7 +98,8 @@ def _progress_of(
         return make(state="paused")
     session = context.gateway.session_of(id)
     attempt = session.attempt if session is not None else None
-    report = report_of(session.placement.find_steps()) if session is not None else NO_STEPS
+    steps = session.placement.find_steps() if session is not None else None
+    report = report_of(steps)
     is_failing = reason.code in ("failing", "code_changed")
     is_running = reason.code in ("working", "silent") or (attempt is not None and report.step)
     if not (is_failing or is_running) or reason.code in ("limited", "service_busy"):
@@ -108,7 +109,8 @@ def _progress_of(
     # Starting yet another attempt isn't progress.
     if is_failing or attempt is None or (reason.error and not report.progress):
         return make(state="failing")
-    return make(state="running", advanced_at_ms=attempt.active_at_ms)
+    timeout_ms = decode_timed_report(steps.report).timeout_ms if steps and steps.report else 0
+    return make(state="running", advanced_at_ms=attempt.active_at_ms, timeout_ms=timeout_ms)
 
 
 def _needed(reason: Reason) -> tuple[str, ...]:

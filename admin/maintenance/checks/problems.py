@@ -4,7 +4,19 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import get_args
 
-from perdure.admin.maintenance.problem_types import Problem, Severity
+from msgspec.structs import replace
+
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    linked_problem,
+)
+from perdure.admin.maintenance.problem_types import (
+    Problem,
+    Severity,
+    Spans,
+)
+from perdure.core.escaping import escape
 from perdure.proto import check
 from perdure.proto.check_exchange import CheckReport, describe_coverage
 
@@ -26,10 +38,10 @@ def check_problems(report: CheckReport, name: str, stuck: Counter[str]) -> Itera
     for finding in findings[:_LISTED_MAX]:
         facts = ", ".join(" ".join(line.split()) for line in finding.text.splitlines())
         is_error = finding.severity == "error"
-        yield Problem(
+        yield linked_problem(
             Severity.WARNING if is_error else Severity.NOTE,
-            f"{check.summarize(finding)}, with {subject}: {facts}",
-            f"{_REMEDY if is_error else _DETAILS} ({name}: {coverage})",
+            compose("{}, with {}: {}", _summarize(finding), subject, facts),
+            compose("{} ({}: {})", compose(_REMEDY if is_error else _DETAILS), name, coverage),
         )
     if more := len(findings[_LISTED_MAX:]):
         yield Problem(Severity.NOTE, f"further findings for {subject} on {name}: {more}", _DETAILS)
@@ -43,6 +55,18 @@ def count_findings(reports: Iterable[CheckReport]) -> dict[tuple[str, str], int]
             count = sum(each.count for each in report.findings if each.severity == severity)
             counts[report.program, severity] = counts.get((report.program, severity), 0) + count
     return counts
+
+
+def _summarize(finding: check.Finding) -> Spans:
+    """Returns ``check.summarize(finding)``, with links to its handler and its example."""
+    if finding.unit not in ("invocation", "schedule"):
+        return compose("{}", check.summarize(finding))
+    impact = check.summarize(replace(finding, target="", example=""))
+    summary = compose("{}{}", link("service", finding.target, escape(finding.target)), impact)
+    if not finding.example:
+        return summary
+    example = link(finding.unit, finding.example, escape(finding.example))
+    return compose("{}, for example {}", summary, example)
 
 
 def _without_stuck(findings: list[check.Finding], stuck: Counter[str]) -> list[check.Finding]:

@@ -41,10 +41,13 @@ def test_deployments_show_their_processes(tmp_path: Path, terminal: Terminal) ->
         listed = wait_for(lambda: terminal.type(*list_).out, lambda text: "no process is" in text)
         assert "shop, version" in listed
         problems = node.admin("GET", "perdure/cluster")["problems"]
-        assert [each["what"] for each in problems] == [
-            "no worker for Shop is connected to node-1: calls are waiting"
-        ]
+        assert [each["what"] for each in problems] == ["no worker for Shop is connected to node-1"]
         assert _processes(node) == "0.0"
+        node.call("Shop/version/send")
+        wait_for(
+            lambda: [each["what"] for each in node.admin("GET", "perdure/cluster")["problems"]],
+            lambda found: found == ["no worker for Shop is connected to node-1: calls are waiting"],
+        )
 
 
 def test_code_that_does_not_fit_is_named_with_its_line(tmp_path: Path) -> None:

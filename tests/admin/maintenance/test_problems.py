@@ -247,7 +247,9 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(
                 findings=MaintenanceResults(
-                    handlers=HandlerFindings({"Cart": 0, "Stock": 2, "Shop": 0})
+                    handlers=HandlerFindings(
+                        {"Cart": 0, "Stock": 2, "Shop": 0}, waiting={"Cart": 1, "Shop": 2}
+                    )
                 )
             ),
             1,

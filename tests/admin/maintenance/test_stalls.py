@@ -22,6 +22,8 @@ INVOCATIONS = [
     invocation("reporting", "running", NOW_MS - MINUTE_MS + 1),
     invocation("usually slow", "running", usual_ms=2 * MINUTE_MS + 1),
     invocation("unusually slow", "running", usual_ms=2 * MINUTE_MS),
+    invocation("in time", "running", timeout_ms=NOW_MS + 1),
+    invocation("timed out", "running", timeout_ms=NOW_MS),
     invocation("failing", "failing"),
     invocation("paused", "paused"),
     invocation("asleep"),
@@ -44,6 +46,7 @@ def judge(*holders, since_ms=0, name="Cart"):
     [
         ("hung", "hung", "hung"),
         ("unusually slow", "unusually slow", "hung"),
+        ("timed out", "timed out", "hung"),
         ("failing", "failing", "failing"),
         ("paused", "paused", "paused"),
         ("gather", "hung", "hung"),
@@ -56,7 +59,7 @@ def test_stall_identifies_its_root_cause(holder, blocker, cause):
 
 
 @pytest.mark.parametrize(
-    "holder", ["reporting", "usually slow", "asleep", "race", "escapable", "unreadable"]
+    "holder", ["reporting", "in time", "usually slow", "asleep", "race", "escapable", "unreadable"]
 )
 def test_one_healthy_holder_is_enough(holder):
     assert judge("hung", holder) is None

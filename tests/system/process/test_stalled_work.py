@@ -38,6 +38,19 @@ async def connect() -> None:
     if not is_repaired():
         raise ConnectionError
 
+@step(timeout=3600)
+async def export() -> None:
+    await asyncio.Event().wait()
+
+@step(stall_timeout=3600)
+async def scan() -> None:
+    await asyncio.Event().wait()
+
+@step(timeout=1, retry=Retry(first=0.01, factor=1))
+async def expire() -> None:
+    if not is_repaired():
+        await asyncio.Event().wait()
+
 async def act(how: str) -> None:
     match how:
         case "hang":
@@ -45,6 +58,9 @@ async def act(how: str) -> None:
                 await download()
         case "report": await download(reports=True)
         case "work": await resize()
+        case "export": await export()
+        case "scan": await scan()
+        case "expire": await expire()
         case "fail": await connect()
         case "call": await fetch()
         case "sleep": await asyncio.sleep(3600)
@@ -79,6 +95,10 @@ class Account(Object):
     @handler
     async def run(self, how: str) -> None: await act(how)
 
+class Feed(Object):
+    @handler
+    async def run(self, how: str) -> None: await act(how)
+
 class Healthy(Object):
     @handler
     async def run(self, how: str) -> None: await act(how)
@@ -87,17 +107,19 @@ class Healthy(Object):
 _CALLS = [
     ("Images/convert", "hang", 1),
     ("Images/convert", "work", 60),
-    *((f"Healthy/{how}/run", how, 2) for how in ("report", "sleep", "ask")),
+    *((f"Healthy/{how}/run", how, 2) for how in ("report", "sleep", "ask", "export", "scan")),
     ("Healthy/alone/run", "hang", 1),
     ("Mail/deliver", "hang", 8),
     ("Pooled/query", "hang", 6),
     ("Cart/ada/run", "hang", 2),
     ("Account/ada/run", "fail", 2),
+    ("Feed/ada/run", "expire", 2),
 ]
 _EXPECTED = [
     "calls to Mail/deliver .* no progress in step 'download'",
     "object of Account .* of Account/ada/run keeps failing",
     "object of Cart .* of Cart/ada/run has made no progress in step 'download'",
+    "object of Feed .* keeps failing in step 'expire'",
     "pool @db .* of Pooled/query has made no progress",
     "schedule Prices/refresh .* waiting for .* of Prices/fetch, which has made no progress",
 ]

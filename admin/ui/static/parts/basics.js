@@ -3,7 +3,7 @@
 import { computed, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/libraries.js";
 import { lookOf, statusOf } from "../lib/statuses.js";
 import { clock, duration, moment, relative } from "../lib/times.js";
-import { html } from "./html.js";
+import { html, lazy } from "./html.js";
 import { Icon } from "./icons.js";
 import { address, visits } from "./place.js";
 import { now, zone } from "./settings.js";
@@ -161,18 +161,46 @@ export function Empty({ title, children }) {
   return html`<div class="empty"><p class="empty-title">${title}</p>${children}</div>`;
 }
 
+const ProblemActions = lazy(() => import("./problem-actions.js"), "ProblemActions");
+
+/** The page for each kind of item that a problem can mention. @type {Record<string, (name: string) => string>} */
+const LINKS = {
+  invocation: (name) => address(["invocations", name]),
+  status: (status) => address(["invocations"], { status }),
+  service: (name) => address(["services", ...name.split("/")]),
+  pool: (find) => address(["limits"], { find }),
+  schedule: (name) => address(["schedules", name]),
+  hook: (find) => address(["hooks"], { find }),
+  subscription: (find) => address(["sources"], { find }),
+  stream_subscription: (name) => address(["streams", "subscriptions", name]),
+  worker: () => "workers",
+  node: (name) => address(["cluster", "nodes", name]),
+  partition: (name) => address(["cluster", "partitions", name]),
+};
+
+/** @param {{ kind: string, text: string, name?: string }} span */
+function showSpan({ kind, text, name }) {
+  if (kind === "time") return html`<${Ago} at=${text} />`;
+  if (kind === "code") return html`<code>${text}</code>`;
+  return name && LINKS[kind] ? html`<a href=${LINKS[kind](name)}>${text}</a>` : text;
+}
+
 /**
- * Cluster problems with their consequences and advice, most severe first.
- * @param {{ of: { severity: string, what: string, advice: string, consequences?: { what: string }[] }[] }} props
+ * Cluster problems with their consequences, advice and buttons, most severe first. Text without spans is never interpreted.
+ * @param {{ of: any[], onDone?: () => void }} props
  */
-export function Problems({ of }) {
+export function Problems({ of, onDone }) {
   if (of.length === 0) return null;
+  const describe = (/** @type {any} */ each) => each.what_spans?.map(showSpan) ?? each.what;
+  // The key keeps an open confirmation with its own problem when the list changes.
   return html`<ul class="problems">
-    ${of.map(({ severity, what, advice, consequences }) => html`<li class=${severity}>
-      <${Icon} name=${severity === "note" ? "ready" : "failing"} />
-      <div><strong>${what}</strong>
-        ${consequences?.map((each) => html`<p class="consequence">${each.what}</p>`)}
-        <p>${advice.split("`").map((text, index) => (index % 2 ? html`<code>${text}</code>` : text))}</p></div>
+    ${of.map((problem) => html`<li key=${JSON.stringify(problem.actions ?? problem.advice)} class=${problem.severity}>
+      <${Icon} name=${problem.severity === "note" ? "ready" : "failing"} />
+      <div class="why"><strong>${describe(problem)}</strong>
+        ${problem.consequences?.map((/** @type {any} */ each) => html`<p class="consequence">${describe(each)}</p>`)}
+        <p>${problem.advice_spans?.map(showSpan) ?? problem.advice}</p>
+        ${problem.nodes && html`<p>See ${problem.nodes.map((/** @type {string} */ name, /** @type {number} */ index) => [index ? ", " : "", showSpan({ kind: "node", text: name, name })])}</p>`}
+        ${problem.actions && html`<${ProblemActions} of=${problem.actions} onDone=${onDone} />`}</div>
     </li>`)}
   </ul>`;
 }

@@ -4,6 +4,7 @@ import { useState } from "../vendor/libraries.js";
 import { changes, percent } from "../lib/history.js";
 import { counted, someOf } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
+import { areSiblings } from "../lib/versions.js";
 import { useData } from "./api.js";
 import { Ago } from "./basics.js";
 import { html, lazy } from "./html.js";
@@ -31,8 +32,15 @@ export function useDeployments() {
  *   `all`, `handlers` and `failures` are the arguments of `changes` in lib/history.js. */
 export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false }) {
   const [taken, takeBack] = useState(/** @type {import("../lib/history.js").Change | null} */ (null));
-  const found = changes(all, handlers, failures).filter(({ isBad }) => isBad || !isOnlyBad);
-  return html`${found.map((change) => html`<section key=${change.deployment.id + change.former.id} class=${change.isBad ? "deploy bad-deploy" : "deploy"} aria-label="New version">
+  // A worker started with `--only` has its own deployment, so skip back to the last one with other code.
+  const withOtherCode = (/** @type {import("../lib/history.js").Change} */ change) => {
+    if (!areSiblings(change.deployment, change.former)) return [change];
+    const latest = { ...change.deployment, use: { ...change.deployment.use, latest_of: change.services } };
+    const earlier = all.slice(0, all.indexOf(change.former)).filter((each) => !areSiblings(each, latest));
+    return changes([...earlier, latest], handlers, failures).filter(({ deployment }) => deployment === latest);
+  };
+  const found = changes(all, handlers, failures).flatMap(withOtherCode).filter(({ isBad }) => isBad || !isOnlyBad);
+  return html`${found.map((change) => html`<section key=${change.deployment.id + change.services} class=${change.isBad ? "deploy bad-deploy" : "deploy"} aria-label="New version">
       <${Icon} name=${change.isBad ? "failing" : "deployments"} class=${change.isBad ? "bad" : ""} />
       <div>
         <h2>${change.isBad ? "New version is failing" : "New version"}: ${someOf(change.services)}</h2>
