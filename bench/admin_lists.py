@@ -68,18 +68,18 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="lists-") as work:
         folder = Path(work)
-        with _node(folder):
+        with running_node(folder):
             pass  # it creates the data directory
         began = time.perf_counter()
         long_one = _fill(next(folder.rglob(PARTITIONS_FOLDER)), options.invocations)
         print(f"{options.invocations:,} invocations written in {time.perf_counter() - began:.0f} s")
-        with _node(folder) as (port, node):
+        with running_node(folder) as (port, node):
             for name, path in _requests(long_one):
                 print(f"{name:<40} {_measure(port, node, path)}", flush=True)
 
 
 @contextmanager
-def _node(folder: Path) -> Iterator[tuple[int, Process]]:
+def running_node(folder: Path) -> Iterator[tuple[int, Process]]:
     """Runs a node, and yields its admin port and process."""
     ports = [free_port() for _ in range(3)]
     names = ("BIND_ADDRESS", "INGRESS__BIND_ADDRESS", "ADMIN__BIND_ADDRESS")
@@ -95,7 +95,9 @@ def _node(folder: Path) -> Iterator[tuple[int, Process]]:
 
 def _fill(folder: Path, count: int) -> str:
     """Writes invocations of the last day; returns the id of one with a long journal."""
-    stores = [_open(folder / str(number), number) for number in range(len(list(folder.iterdir())))]
+    stores = [
+        open_store(folder / str(number), number) for number in range(len(list(folder.iterdir())))
+    ]
     now_ms = round(time.time() * 1000)
     written = [0] * len(stores)
     long_one = None
@@ -120,9 +122,9 @@ def _fill(folder: Path, count: int) -> str:
             _write_journal(store, id, row)
         written[partition] += 1
         if written[partition] % _ROWS_PER_COMMIT == 0:
-            _commit(store)
+            commit(store)
     for store in stores:
-        _commit(store)
+        commit(store)
         store.close()
     assert long_one is not None
     return long_one
@@ -160,7 +162,7 @@ def _write_journal(store: PartitionStore, id: InvocationId, row: Suspended) -> N
     store.invocations.put(id, msgspec.structs.replace(row, progress=progress))
 
 
-def _open(folder: Path, partition: int) -> PartitionStore:
+def open_store(folder: Path, partition: int) -> PartitionStore:
     env = LmdbStore(folder)
     raw = env.get(META_KEY)
     assert raw is not None, "the node has written its tables"
@@ -168,7 +170,7 @@ def _open(folder: Path, partition: int) -> PartitionStore:
     return PartitionStore(env, meta.fingerprint, partition)
 
 
-def _commit(store: PartitionStore) -> None:
+def commit(store: PartitionStore) -> None:
     flush = store.freeze()
     while True:
         try:

@@ -20,6 +20,7 @@ from bench.processes import BenchFailed, Process
 # end all the time.
 _PAUSES = {
     "/perdure/overview": 5.0,
+    "/perdure/overview/failed": 5.0,
     "/perdure/cluster": 10.0,
     "/perdure/history?range=1h": 10.0,
     "/perdure/overview/history": 30.0,

@@ -38,7 +38,16 @@ from perdure.admin.api.cluster import (
     zones,
 )
 from perdure.admin.api.cluster import metadata as metadata_endpoints
-from perdure.admin.api.dashboard import history, in_flight, overview, query, search, views, watch
+from perdure.admin.api.dashboard import (
+    activity,
+    history,
+    in_flight,
+    overview,
+    query,
+    search,
+    views,
+    watch,
+)
 from perdure.admin.api.deployments import (
     deployments,
     removal,
@@ -142,6 +151,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *session.ROUTES,
     *overview.ROUTES,
     *in_flight.ROUTES,
+    *activity.ROUTES,
     *invocation_progress.ROUTES,
     *slot_holders.ROUTES,
     *history.ROUTES,

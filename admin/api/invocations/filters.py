@@ -16,6 +16,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.invocation_json import FailedAttempt, Invocation, Outcome
 from perdure.admin.api.invocations.status_reason import OUTCOMES
+from perdure.admin.api.invocations.unresolved import group_of
 from perdure.admin.error_patterns import find_origin, mask
 from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
@@ -38,6 +39,10 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 
+UNRESOLVED = "unresolved"
+UNRESOLVED_OUTCOMES = frozenset({"failed", "cancelled"})
+
+_GROUP = re.compile(r"group:[0-9a-f]{16}")
 _ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
 _FAILURES_MIN = 3
 _WAIT_MS = 600_000
@@ -71,6 +76,8 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     needs_incomplete_saga: bool = False
     # A lowercase substring of the failure message.
     error: str | None = None
+    # If set, only unresolved failures match: all of them for ``UNRESOLVED``, or else one group.
+    unresolved: str | None = None
     created_after_ms: int | None = None
     created_before_ms: int | None = None
     completed_after_ms: int | None = None
@@ -84,7 +91,8 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def needs_failure(self) -> bool:
         """True if the filter selects by error message or by outcome."""
-        return self.error is not None or self.outcomes is not None or self.completed_as is not None
+        criteria = (self.error, self.outcomes, self.completed_as, self.unresolved)
+        return any(each is not None for each in criteria)
 
     def format_statuses(self, statuses: Iterable[str]) -> str:
         """Returns the ``status`` parameter that narrows this filter to some of its statuses."""
@@ -111,6 +119,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and not (self.needs_incomplete_saga and saga_flag_of(row) is None)
             and (self.outcomes is None or self._may_match_outcome(row))
             and (self.error is None or _may_have_failed(row))
+            and (self.unresolved is None or (isinstance(row, Completed) and row.rerun_as is None))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
             and (self.created_before_ms is None or created_at_ms < self.created_before_ms)
             and self._admits_completion(row.completed_at_ms if isinstance(row, Completed) else None)
@@ -153,6 +162,8 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
             and (self.deployment is None or self.deployment in _deployments_of(invocation))
             and (self.error is None or _contains(_error_text(invocation), self.error))
+            and (self.unresolved is None or _has_failed(invocation))
+            and (self.unresolved in (None, UNRESOLVED) or self.unresolved == group_of(invocation))
             and (
                 self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
             )
@@ -208,10 +219,19 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         applied every filter. However, this node can't check who may see the invocation. It
         therefore matches only if the API caller may see all services.
         """
+        if self.unresolved is not None and "rerun_as" in document:
+            return False
         try:
             return self.admits_shown(msgspec.convert(document, Invocation))
         except msgspec.ValidationError:
             return self.viewer is None
+
+
+def _has_failed(invocation: Invocation) -> bool:
+    """Returns whether an invocation has ended by failing, or by missing its deadline."""
+    outcome = outcome_shown(invocation)
+    is_late = outcome == "cancelled" and invocation.cancel_reason == "deadline"
+    return outcome == "failed" or is_late
 
 
 def _may_have_failed(row: invocations.Invocation) -> bool:
@@ -289,8 +309,8 @@ def _parse_statuses(text: str) -> frozenset[str]:
 
 def _parse_outcomes(text: str) -> frozenset[str]:
     outcomes = _parse_names(text.lower())
-    if unknown := outcomes - set(OUTCOMES):
-        raise ValueError(f"{min(unknown)!r}: expected {', '.join(OUTCOMES)}")
+    if outcomes != {UNRESOLVED} and (unknown := outcomes - set(OUTCOMES)):
+        raise ValueError(f"{min(unknown)!r}: expected {', '.join(OUTCOMES)}, or only {UNRESOLVED}")
     return outcomes
 
 
@@ -325,7 +345,8 @@ RESULT: Parameter[frozenset[str] | None] = Parameter(
     {
         "type": "string",
         "description": "One or more outcomes of completed invocations, separated by commas: "
-        f"{', '.join(OUTCOMES)}.",
+        f"{', '.join(OUTCOMES)}. Alternatively, `unresolved` selects the failures and missed "
+        "deadlines that haven't been retried.",
     },
     _parse_outcomes,
     None,
@@ -360,7 +381,14 @@ DEPLOYMENT = parameters.text(
     "The deployment that an invocation is pinned to, or else that its last attempt ran on. "
     "A failing invocation also matches the deployment on which it failed.",
 )
-ERROR = parameters.text("error", "Text to find in the last failure's message, ignoring case.")
+ERROR = parameters.text(
+    "error",
+    "Text to find in the last failure's message, ignoring case, or a `group:` value from "
+    "`GET /perdure/overview/failed`.",
+)
+FORWARDED_UNRESOLVED = parameters.text(
+    UNRESOLVED, "Used between nodes, to forward `result=unresolved` or an error group."
+)
 CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")
 CREATED_BEFORE = parameters.time("created_before", "Created before this time.")
 COMPLETED_AFTER = parameters.time("completed_after", "Completed at this time or later.")
@@ -397,18 +425,24 @@ def filter_of(request: Request, now_ms: int) -> Filter:
     Raises:
         BadRequest: A parameter is invalid.
     """
-    error, statuses = request.get(ERROR), request.get(STATUS)
+    error, statuses, outcomes = request.get(ERROR), request.get(STATUS), request.get(RESULT)
+    unresolved = request.get(FORWARDED_UNRESOLVED)
+    if outcomes == {UNRESOLVED}:
+        unresolved, outcomes = UNRESOLVED, None
+    if error is not None and _GROUP.fullmatch(error):
+        unresolved, error = error, None
     needs_attention = request.get(ATTENTION)
     if needs_attention:
         statuses = (statuses or _ATTENTION_STATUSES) & _ATTENTION_STATUSES
     completed_as = None
-    if statuses and (outcomes := statuses.intersection(OUTCOMES)):
-        completed_as = None if "completed" in statuses else outcomes
-        statuses = statuses - outcomes | {"completed"}
+    if statuses and (endings := statuses.intersection(OUTCOMES)):
+        completed_as = None if "completed" in statuses else endings
+        statuses = statuses - endings | {"completed"}
     return Filter(
         statuses=statuses,
         completed_as=completed_as,
-        outcomes=request.get(RESULT),
+        outcomes=outcomes,
+        unresolved=unresolved,
         service=request.get(SERVICE),
         handler=request.get(HANDLER),
         key=request.get(KEY),
@@ -429,14 +463,20 @@ def filter_of(request: Request, now_ms: int) -> Filter:
     )
 
 
-def forwarded_query(request: Request) -> dict[str, str]:
+def forwarded_query(request: Request, criteria: Filter) -> dict[str, str]:
     """Returns the query parameters to send to other nodes for this list request.
 
     Alternative status names are replaced by the canonical ones, which older releases understand.
+    Those releases don't know unresolved failures, and return a superset for this node to filter.
     """
     query = dict(request.query)
     if statuses := request.get(STATUS):
         query[STATUS.name] = ",".join(sorted(statuses))
+    if criteria.unresolved is not None:
+        query[FORWARDED_UNRESOLVED.name] = criteria.unresolved
+        query[RESULT.name] = ",".join(sorted(criteria.outcomes or UNRESOLVED_OUTCOMES))
+        if criteria.error is None:
+            query.pop(ERROR.name, None)
     return query
 
 

@@ -129,6 +129,24 @@ def sort_keys_of_label(
     )
 
 
+def union_of(indexes: Sequence[Index]) -> Index:
+    """Combines indexes into one, for a single pass from newer to older keys.
+
+    Each index's next key is remembered, so that skipping ahead doesn't cost a seek in all of them.
+    """
+    heads = [START_SORT_KEY] * len(indexes)  # empty once an index is exhausted
+
+    def read(before: bytes) -> Iterator[bytes]:
+        while newest := max(heads):
+            if newest < before:
+                yield newest
+                before = newest
+            place = heads.index(newest)
+            heads[place] = next(indexes[place](before), b"")
+
+    return indexes[0] if len(indexes) == 1 else read
+
+
 def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
     """Yields the sort keys that may be present in all of ``indexes``, newest first.
 

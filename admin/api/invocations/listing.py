@@ -13,8 +13,8 @@ The work per page is bounded, so a page may be short if few rows match. For a me
 
 import asyncio
 import math
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
 from heapq import merge
 from itertools import groupby, islice
 from typing import Annotated, cast
@@ -33,6 +33,8 @@ from perdure.admin.api.invocations import invocation_json
 from perdure.admin.api.invocations.blockers import mark_blockers
 from perdure.admin.api.invocations.filters import (
     FILTERS,
+    FORWARDED_UNRESOLVED,
+    UNRESOLVED_OUTCOMES,
     Filter,
     filter_of,
     forwarded_query,
@@ -54,9 +56,11 @@ from perdure.admin.api.invocations.index_merge import (
     sort_keys_of_outcomes,
     sort_keys_of_target,
     time_of_sort_key,
+    union_of,
 )
 from perdure.admin.api.invocations.invocation_json import Invocations
 from perdure.admin.api.invocations.reading import EncodedRows, InvocationReader
+from perdure.admin.api.invocations.unresolved import RepeatedCalls
 from perdure.admin.invocation_status import STATUSES
 from perdure.admin.sql.status_index import stored_statuses
 from perdure.core.errors import (
@@ -101,6 +105,8 @@ _LOOKED_UP_AT = "/perdure/invocations/lookup"
 _PAGE_COUNT = 50
 _NEWEST = "newest"
 _SERVICES_MAX = 500
+# A service with at most this many keys in a partition is listed by merging the keys' indexes.
+_KEYS_MAX = 32
 _LAST = b"\xff" * 8  # sorts after every object's key
 _ID_PREFIX = "inv_"
 _NO_LEADER = (PartitionUnavailable, Unreachable, OutcomeUnknown)
@@ -120,6 +126,14 @@ PARTIAL = parameters.flag(
 BRIEF = parameters.flag(
     "brief", "Omit reasons and failures for a faster response. Requires `order=newest`."
 )
+SCAN = parameters.number(
+    "scan",
+    "End the search for a page after about this many invocations, instead of after a time limit. "
+    "Requires `order=newest`.",
+    1,
+    INSPECTION_ROWS_MAX,
+    None,
+)
 ROUTES = Routes("reading")
 
 
@@ -136,7 +150,17 @@ class InvocationIds(msgspec.Struct):
     is_filtered=True,
     routing=by_partition_parameter,
     # Listing ONE_PARTITION here sets its position in the published API reference.
-    query=(*FILTERS, ORDER, LIMIT, CURSOR, ONE_PARTITION, PARTIAL, BRIEF),
+    query=(
+        *FILTERS,
+        ORDER,
+        LIMIT,
+        CURSOR,
+        ONE_PARTITION,
+        PARTIAL,
+        BRIEF,
+        SCAN,
+        FORWARDED_UNRESOLVED,
+    ),
     returns=Invocations,
     errors=(400,),
 )
@@ -158,6 +182,7 @@ async def _list_page(context: Context, request: Request) -> Response:
     has_index = has_status or bool(criteria.labels) or criteria.needs_incomplete_saga
     # An older node that requests a single partition expects the cursor to be an ID.
     prefers_index = has_index and request.get(ONE_PARTITION) is None
+    prefers_index |= criteria.unresolved is not None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
         page = await _list_newest(context, request, criteria)
         if page is not None:
@@ -177,18 +202,17 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
     local = [each for each in partitions if is_one or context.forwarder.is_local(PartitionId(each))]
     # All local partitions are read together, as a single source.
     sources = [*([local] if local else []), *([each] for each in partitions if each not in local)]
-    is_brief = request.get(BRIEF)
     missing: set[int] = set()
     deadline = math.inf
-    if request.get(ORDER) == _NEWEST:
+    if request.get(ORDER) == _NEWEST and request.get(SCAN) is None:
         deadline = asyncio.get_running_loop().time() + INSPECTION_MS_MAX / 1000
 
     async def read(source: int, before: bytes, count: int) -> SortedPage | None:
         if sources[source] is local:
             encoded = EncodedRows(count, len(sources))
-            return await _read_run(context, criteria, (local, before), encoded, deadline, is_brief)
+            return await _read_run(context, criteria, (local, before), encoded, deadline, request)
         (partition,) = sources[source]
-        query = forwarded_query(request)
+        query = forwarded_query(request, criteria)
         query.update(order=_NEWEST, cursor=before.hex(), limit=str(count))
         try:
             page = await context.forwarder.get_part(
@@ -223,33 +247,37 @@ async def _read_run(
     start: tuple[Sequence[int], bytes],
     page: EncodedRows,
     deadline: float,
-    is_brief: bool,
+    request: Request,
 ) -> SortedPage:
     """Reads matching invocations from local partitions into ``page``, newest first.
 
     ``start`` is ``(partitions, sort key to continue from)``. Reading stops early if the page is
-    full, the deadline passes, or ``INSPECTION_ROWS_MAX`` rows have been examined.
+    full, the deadline passes, or the maximum number of rows have been examined.
     """
     partitions, before = start
     if criteria.created_before_ms is not None:
         before = min(before, sort_key_of_time(criteria.created_before_ms))
     reader = InvocationReader(context, viewer=criteria.viewer)
-    read = reader.brief if is_brief and not criteria.needs_failure else reader.summary
+    read = reader.brief if request.get(BRIEF) and not criteria.needs_failure else reader.summary
     loop = asyncio.get_running_loop()
     sort_keys: list[bytes] = []
+    repeated = RepeatedCalls(context) if criteria.unresolved is not None else None
+    groups_of = cache(lambda partition: _groups(store_of(context, partition), criteria))
 
     def run_to(reached: bytes | None) -> SortedPage:
         return SortedPage(list(zip(sort_keys, page.rows, strict=True)), reached)
 
-    for _ in range(INSPECTION_ROWS_MAX // INSPECTION_ROWS_PER_ITERATION):
-        indexes = [_sort_keys(context, criteria, partition, before) for partition in partitions]
+    for _ in range(0, request.get(SCAN) or INSPECTION_ROWS_MAX, INSPECTION_ROWS_PER_ITERATION):
+        indexes = [_sort_keys(context, criteria, each, before, groups_of) for each in partitions]
         chunk = list(islice(merge(*indexes, reverse=True), INSPECTION_ROWS_PER_ITERATION))
         for sort_key in chunk:
             invocation = invocation_at(sort_key)
             row = context.gateway.store(partition_key_of(invocation)).invocations.get(invocation)
             if row is not None and criteria.admits(row):
                 document = read(invocation, row)
-                if criteria.admits_shown(document):
+                if criteria.admits_shown(document) and not (
+                    repeated and await repeated.includes(invocation, row)
+                ):
                     page.add(document)
                     sort_keys.append(sort_key)
             if page.is_full:
@@ -264,19 +292,26 @@ async def _read_run(
 
 
 def _sort_keys(
-    context: Context, criteria: Filter, partition: int, before: bytes
+    context: Context,
+    criteria: Filter,
+    partition: int,
+    before: bytes,
+    groups_of: Callable[[int], list[bytes]],
 ) -> Iterator[bytes]:
     """Yields the sort keys of a partition's invocations that may match the filter, newest first.
 
     This chooses which indexes to scan. The caller still has to check each row against the filter.
     """
+    if criteria.unresolved is not None and criteria.outcomes is None:
+        criteria = msgspec.structs.replace(criteria, outcomes=UNRESOLVED_OUTCOMES)
     if criteria.statuses and criteria.completed_as:  # statuses and outcomes have separate indexes
         part = partial(msgspec.structs.replace, criteria, completed_as=None)
         parts = [part(outcomes=criteria.completed_as)]
         if unfinished := criteria.statuses - {"completed"}:
             parts.append(part(statuses=unfinished))
         keys = merge(
-            *(_sort_keys(context, each, partition, before) for each in parts), reverse=True
+            *(_sort_keys(context, each, partition, before, groups_of) for each in parts),
+            reverse=True,
         )
         return (sort_key for sort_key, _ in groupby(keys))
     store = store_of(context, partition)
@@ -284,11 +319,6 @@ def _sort_keys(
     names = STATUSES if criteria.statuses is None else criteria.statuses
     if criteria.outcomes is not None or criteria.needs_completion:
         names = ("completed",)
-
-    def of_targets(before: bytes) -> Iterator[bytes]:
-        scans = (sort_keys_of_target(store, group, before, oldest) for group in groups)
-        return merge(*scans, reverse=True)
-
     indexes: list[Index] = [
         partial(sort_keys_of_label, store, label, oldest=oldest)
         for label in sorted(criteria.labels)
@@ -299,8 +329,9 @@ def _sort_keys(
     if criteria.needs_incomplete_saga:
         indexes.append(partial(sort_keys_of_flagged, store, oldest=oldest))
     # Few invocations are unfinished, so for them the status index is the more selective one.
-    if "completed" in names and (groups := _groups(store, criteria)):
-        indexes.append(of_targets)
+    if "completed" in names and (groups := groups_of(partition)):
+        targets = [partial(sort_keys_of_target, store, group, oldest=oldest) for group in groups]
+        indexes.append(union_of(targets))
     elif "completed" not in names or not indexes:
         indexes.append(partial(sort_keys_after, store, stored_statuses(names), oldest=oldest))
     return sort_keys_in_all(indexes, before)
@@ -317,9 +348,13 @@ def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
         return [object_group(service, criteria.key) for service in services]
     if criteria.service is None:
         return []
-    alone = object_group(criteria.service, "")  # the only group of a service without keys
+    groups = [object_group(criteria.service, "")]  # the only group of a service without keys
     _, upper = key_range(criteria.service, "")
-    return [] if store.next_object(after_prefix(alone), upper) is not None else [alone]
+    while (group := store.next_object(after_prefix(groups[-1]), upper)) is not None:
+        if len(groups) > _KEYS_MAX:
+            return []
+        groups.append(group)
+    return groups
 
 
 def _services(store: PartitionStore) -> list[str]:
@@ -423,7 +458,7 @@ async def _list_parts(
     """Returns an unordered page by querying each partition's leader in turn."""
     limit = request.get(LIMIT)
     matches: list[object] = []
-    query = forwarded_query(request)
+    query = forwarded_query(request, criteria)
     query.pop("order", None)
     for partition in partitions:
         parameters = {**query, "limit": str(limit - len(matches))}

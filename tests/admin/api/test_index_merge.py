@@ -12,6 +12,7 @@ from tests.engine.entries import output
 
 from perdure.admin.api.invocations.index_merge import (
     START_SORT_KEY,
+    Index,
     SortedPage,
     invocation_at,
     read_newest,
@@ -19,6 +20,7 @@ from perdure.admin.api.invocations.index_merge import (
     sort_key_of_time,
     sort_keys_in_all,
     sort_keys_of_outcomes,
+    union_of,
 )
 from perdure.core.ids import InvocationId, format_invocation_id, make_invocation_id
 from perdure.engine.commands.apply_version import LIFECYCLE, VERSIONS
@@ -117,3 +119,15 @@ def test_outcomes_include_records_from_before_the_index(clock_step_ms: int) -> N
     for index, sort_key in enumerate(sort_keys):
         assert candidates(before=sort_key) == sort_keys[index + 1 :]
         assert candidates(oldest=sort_key) == sort_keys[: index + 1]
+
+
+def test_union_skips_ahead_without_losing_keys() -> None:
+    def multiples(step: int) -> Index:
+        keys = [bytes([number]) for number in range(0, 60, step)][::-1]
+        return lambda before: (key for key in keys if key < before)
+
+    either = [bytes([n]) for n in range(59, -1, -1) if n % 3 == 0 or n % 7 == 0]
+    assert list(union_of([multiples(3), multiples(7)])(START_SORT_KEY)) == either
+    union = union_of([multiples(3), multiples(7)])
+    common = set(sort_keys_in_all([multiples(2), union], START_SORT_KEY))
+    assert {key for key in either if key[0] % 2 == 0} <= common <= set(either)

@@ -170,3 +170,20 @@ def test_only_admins_choose_where_secrets_of_the_node_go(closed_node: RunningNod
     for options in {"bootstrap.servers": "127.0.0.1:1"}, {"sasl.password": "file:/etc/passwd"}:
         assert (status("operator", options), status("admin", options)) == (403, 400)
     assert status("operator", {"auto.offset.reset": "earliest", "group.id": "a"}) == 400  # unknown
+
+
+def test_failures_and_activity_count_what_is_visible(
+    closed_node: RunningNode, probe: Ask, invocations: dict[str, str]
+) -> None:
+    headers = {**JSON, **bearer("admin"), "x-perdure-deadline": "1s"}
+    for path in ("/Keyed/secret/put/send", "/Probe/relay/send"):
+        sent = request(closed_node.ingress_url, "POST", path, b'"secret"', headers)
+        _wait_status(closed_node, sent.json()["invocationId"], "completed")
+    for name, field in (("failed", "groups"), ("handlers", "handlers")):
+        path = f"/perdure/overview/{name}"
+        wait_for(
+            lambda path=path: closed_node.admin("GET", path, headers=bearer("admin")).body,
+            lambda body: b"Keyed" in body,
+        )
+        assert {each["service"] for each in probe("GET", path).json()[field]} == {"Probe"}
+    assert probe("GET", "/perdure/overview/handlers?service=Keyed").json()["handlers"] == []

@@ -20,7 +20,7 @@ from tests.system.ui.running_shop import RunningShop
 FOLDER = Path(__file__).resolve().parents[3] / "docs/pictures"
 # Name, address, width and height, theme. In braces: the name of an invocation.
 PICTURES = (
-    ("ui-overview", "", 1180, 800, "light"),
+    ("ui-overview", "", 1180, 1100, "light"),
     ("ui-why", "invocations/{order 4707}", 1180, 640, "light"),
     ("ui-deadlock", "invocations/{anna to ben}", 1180, 640, "dark"),
     ("ui-phone", "invocations/{order 4707}", 390, 780, "light"),
@@ -78,6 +78,8 @@ def main(minutes: float) -> None:
         billing.shop.send("Billing/bill/send", MIGRATED_ACCOUNT, "one account")
         billing.shop.send("Billing/bill_all/send", {"first": 1000, "count": 1000}, "all accounts")
         running.shop.day()
+        for order in range(4730, 4742):  # failed jobs for the overview
+            running.shop.send("Stock/kettle/reserve/send", {"order": str(order), "count": 5000})
         deadline = time.monotonic() + minutes * 60
         for number in itertools.count(5000):
             if time.monotonic() > deadline:

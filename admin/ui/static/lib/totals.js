@@ -1,4 +1,4 @@
-// Summaries of unfinished invocations for the overview.
+// Summaries of invocations for the overview.
 
 import { headline } from "./cluster.js";
 import { counted, grouped } from "./sizes.js";
@@ -20,14 +20,21 @@ export function sum(totals, statuses) {
 }
 
 /**
+ * Formats a count. If counting stopped early, it is a lower bound, and zero means unknown.
+ * @param {number} count @param {boolean} isComplete @returns {string}
+ */
+export const countText = (count, isComplete) => (isComplete ? grouped(count) : count ? `${grouped(count)}+` : "?");
+
+/**
  * Returns the overview's headline, which reports the most serious issue: a cluster problem, a
- * deadlock, failures, incomplete sagas or paused invocations.
+ * deadlock, failing invocations, incomplete sagas, or paused or failed invocations.
  * @param {{ severity: string, what: string }[]} problems
  * @param {any} overview
  * @param {number} incompleteSagas  The number in the last hour.
+ * @param {{ groups: { count: number }[], is_complete: boolean } | null} failed
  * @returns {string}
  */
-export function verdict(problems, overview, incompleteSagas = 0) {
+export function verdict(problems, overview, incompleteSagas = 0, failed = null) {
   const critical = problems.find(({ severity }) => severity === "critical");
   if (critical) return headline(critical.what);
   const [deadlock, ...further] = overview.deadlocks ?? [];
@@ -50,5 +57,8 @@ export function verdict(problems, overview, incompleteSagas = 0) {
     const { count, text } = sum(overview.statuses ?? [], [status]);
     if (count > 0) return `${text} ${text === "1" ? "invocation is" : "invocations are"} ${lookOf(status).word}`;
   }
-  return overview.missing?.length > 0 ? "Some partitions aren't responding" : "No problems detected";
+  if (overview.missing?.length > 0) return "Some partitions aren't responding";
+  if (!failed?.groups.length) return "No problems detected";
+  const text = countText(failed.groups.reduce((all, each) => all + each.count, 0), failed.is_complete);
+  return `${text} ${text === "1" ? "invocation has" : "invocations have"} failed`;
 }

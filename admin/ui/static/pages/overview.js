@@ -1,11 +1,11 @@
 // The overview page: a health headline, key counts, failures, queues and services.
 
-import { useComputed, useState } from "../vendor/libraries.js";
-import { curve, percent, percentile, steps, total } from "../lib/history.js";
+import { useState } from "../vendor/libraries.js";
+import { curve, percent, percentile, total } from "../lib/history.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { lookOf, VIEWS } from "../lib/statuses.js";
-import { clock, duration } from "../lib/times.js";
-import { sum, verdict } from "../lib/totals.js";
+import { duration } from "../lib/times.js";
+import { countText, sum, verdict } from "../lib/totals.js";
 import { Actions } from "../parts/actions.js";
 import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown, Problems, Took } from "../parts/basics.js";
@@ -13,20 +13,17 @@ import { DeployWatch, useDeployments } from "../parts/deploy-watch.js";
 import { Long } from "../parts/filter.js";
 import { html, lazy } from "../parts/html.js";
 import { Icon } from "../parts/icons.js";
+import { LastHour, minutesSince, time, useMinute } from "../parts/last-hour.js";
 import { address } from "../parts/place.js";
 import { Queues } from "../parts/queues.js";
 import { Headline } from "../parts/sentence.js";
 import { may } from "../parts/session.js";
-import { now, zone } from "../parts/settings.js";
 
 const Bulk = lazy(() => import("../parts/bulk.js"), "Bulk");
+const FailedGroups = lazy(() => import("../parts/failed-groups.js"), "FailedGroups");
 const FirstService = lazy(() => import("../parts/first-service.js"), "FirstService");
 
 const MINUTE = 60_000;
-const MINUTES = 60;
-const MINUTES_MIN = 20;
-const HEIGHT = 56;
-const STEP = 10;
 const CURVE_HEIGHT = 24;
 // A sparkline with fewer points would be meaningless.
 const POINTS_MIN = 3;
@@ -41,41 +38,34 @@ const NUMBERS = [
 export default function Overview() {
   const cluster = useData("perdure/cluster", { topics: "cluster" });
   const data = useData("perdure/overview", { topics: "overview" });
+  const failed = useData("perdure/overview/failed", { topics: "overview" });
   const history = useData("perdure/history?range=1h", { every: 10_000 });
   const inFlight = useData("perdure/overview/history", { every: MINUTE / 2 }).value;
   const deployments = useDeployments();
-  const minute = useComputed(() => Math.floor(now.value / MINUTE) * MINUTE).value;
+  const minute = useMinute();
   const found = data.value;
   if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${data} what="the overview" />`;
   const failing = sum(found.statuses, ["backing-off"]);
   const incompleteSagas = history.value?.incomplete_sagas ?? 0;
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
-    <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found, incompleteSagas)} /><//>
+    <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found, incompleteSagas, failed.value)} /><//>
     <${Problems} of=${cluster.value.problems} />
     ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
-    ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} minute=${minute} />`}
+    ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} />`}
     ${incompleteSagas > 0 && html`<${IncompleteSagas} count=${incompleteSagas} />`}
     ${found.deadlocks.length > 0 && html`<${Deadlocks} of=${found.deadlocks} />`}
     ${found.failures.length > 0 && html`<${Failures} of=${found.failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
+    ${(failed.error || failed.value?.groups.length > 0 || failed.value?.is_complete === false) && html`<${FailedGroups} data=${failed} />`}
     ${found.queues.length > 0 && html`<${Queues} of=${found.queues} />`}
     ${deployments.all?.length === 0 && found.services.length === 0
       ? html`<${FirstService} onDone=${deployments.reload} />`
-      : html`<${Services} of=${found.services} handlers=${history.value?.handlers ?? []} />`}
+      : html`<${Services} of=${found.services} isComplete=${found.is_complete} handlers=${history.value?.handlers ?? []} />`}
     ${!found.is_complete && html`<p class="muted">Failure groups, keys and services are based on the newest ${grouped(found.looked_at)} in-flight invocations.</p>`}
     <${NotShown} of=${found.missing} what="invocations" />
   `;
 }
-
-/**
- * Returns how many minutes to chart, which is less than an hour if the node started recently.
- * @param {string} since @param {number} minute
- */
-const minutesSince = (since, minute) => Math.min(Math.max(Math.ceil((minute - Date.parse(since)) / MINUTE) + 1, MINUTES_MIN), MINUTES);
-
-/** @param {string | number} at @param {number} minute */
-const time = (at, minute) => clock(new Date(at).getTime(), minute, zone()).slice(0, 5);
 
 /** @param {{ of: typeof NUMBERS[0], statuses: import("../lib/totals.js").Total[], points: any[], minute: number }} props
  *   `points` holds the last hour's counts. */
@@ -108,33 +98,6 @@ function Curve({ values, since }) {
   </svg>`;
 }
 
-/**
- * A chart of completed and failed invocations per minute over the last hour.
- * @param {{ of: any, minute: number }} props  `of` is the admin API's history response.
- */
-function LastHour({ of, minute }) {
-  const count = minutesSince(of.since, minute);
-  const columns = steps(of.points, minute, MINUTE, count);
-  const [ended, failed] = ["ended", "failed"].map((name) => columns.reduce((sum, each) => sum + /** @type {any} */ (each)[name], 0));
-  const top = Math.max(...columns.map((each) => each.ended), 1);
-  const period = count < MINUTES ? `since ${time(of.since, minute)}` : "in the last hour";
-  const text = ended ? `${counted(ended, "invocation")} finished ${period}, ${failed ? percent(failed, ended) : "none"} failed` : `No invocations finished ${period}`;
-  return html`<figure class="last-hour">
-    <figcaption>${text}</figcaption>
-    <svg role="img" aria-label=${text} viewBox=${`0 0 ${count * STEP} ${HEIGHT}`} preserveAspectRatio="none">
-      ${columns.map((each, index) => {
-        const [all, bad] = [each.ended, each.failed].map((count) => (count ? Math.max((count / top) * HEIGHT, 2) : 0));
-        const place = { x: index * STEP + 1, width: STEP - 2 };
-        return each.ended > 0 && html`<g key=${each.at}><title>${`${time(each.at, minute)}: ${each.ended} finished, ${each.failed} failed`}</title>
-          <rect class="ground" ...${place} y="0" height=${HEIGHT} />
-          <rect class="ended" ...${place} y=${HEIGHT - all} height=${all} />${bad > 0 && html`<rect class="failed" ...${place} y=${HEIGHT - bad} height=${bad} />`}
-        </g>`;
-      })}
-    </svg>
-    <p class="axis" aria-hidden="true"><span>${time(columns[0].at, minute)}</span><span>now</span></p>
-  </figure>`;
-}
-
 /** @param {{ count: number }} props */
 function IncompleteSagas({ count }) {
   return html`<section aria-labelledby="sagas">
@@ -163,7 +126,7 @@ function Failures({ of, isComplete, deployments, onDone }) {
     !deployments.some(({ id, use }) => group.deployments.includes(id) && use.latest_of.includes(group.service));
   const [group, choose] = useState(/** @type {any} */ (null));
   return html`<section aria-labelledby="failures">
-    <h2 id="failures">Failures</h2>
+    <h2 id="failures">Failing or paused</h2>
     <table class="rows stacked" data-rows aria-label="Failures">
       <thead><tr><th>Error</th><th class="wide">Handler</th><th class="end">Invocations</th><th class="end wide">Since</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
       <tbody>${of.map((group) => html`<tr key=${`${group.service}/${group.handler}/${group.message}`}>
@@ -187,9 +150,9 @@ function Failures({ of, isComplete, deployments, onDone }) {
 
 /**
  * Each service's in-flight and recently completed invocations, with unhealthy services first.
- * @param {{ of: any[], handlers: any[] }} props
+ * @param {{ of: any[], isComplete: boolean, handlers: any[] }} props
  */
-function Services({ of, handlers }) {
+function Services({ of, isComplete, handlers }) {
   const names = [...new Set([...of.map(({ service }) => service), ...handlers.map(({ service }) => service)])].filter(Boolean);
   if (names.length === 0) return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
   const rows = names.map((service) => {
@@ -212,7 +175,7 @@ function Services({ of, handlers }) {
           <td><div class="counts">${Object.entries(counts).map(([status, count]) => {
             const { word, icon, tone } = lookOf(status);
             return html`<a key=${status} class=${`status ${tone}`} href=${address(["invocations"], { service, status })}>
-              <${Icon} name=${icon} /><span class="number">${grouped(/** @type {number} */ (count))}</span> ${word}</a>`;
+              <${Icon} name=${icon} /><span class="number">${countText(/** @type {number} */ (count), isComplete)}</span> ${word}</a>`;
           })}</div></td>
           <td class="end number wide">${grouped(ended.ended)}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>

@@ -1,13 +1,15 @@
-// The service page: its handlers, settings and newest invocations.
+// The service page: its activity, handlers, settings and newest invocations.
 
 import { content, handlerKind, KINDS } from "../lib/services.js";
 import { readable } from "../lib/times.js";
+import { Activity } from "../parts/activity.js";
 import { path, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing } from "../parts/basics.js";
 import { Act } from "../parts/forms.js";
 import { Gathering } from "../parts/gathering.js";
 import { html } from "../parts/html.js";
 import { InvocationTable } from "../parts/invocation-table.js";
+import { LastHour } from "../parts/last-hour.js";
 import { address } from "../parts/place.js";
 import { Playground } from "../parts/playground.js";
 import { may } from "../parts/session.js";
@@ -26,9 +28,10 @@ const SETTINGS = [
 export default function Service({ parts }) {
   const [, name, handlerName] = parts;
   const data = useData(path`services/${name}`, { every: 15_000 });
-  const query = new URLSearchParams({ order: "newest", limit: "15", partial: "true", service: name, ...(handlerName && { handler: handlerName }) });
-  const newest = useData(`perdure/invocations?${query}`, { topics: `service:${name}` });
-  const history = useData(path`perdure/history?range=1h&service=${name}`, { every: 10_000 });
+  const target = new URLSearchParams({ service: name, ...(handlerName && { handler: handlerName }) });
+  const activity = useData(`perdure/overview/handlers?${target}`, { every: 5_000 });
+  const newest = useData(`perdure/invocations?order=newest&limit=15&scan=5000&partial=true&${target}`, { topics: `service:${name}` });
+  const history = useData(`perdure/history?range=1h&${target}`, { every: 10_000 });
   const service = data.value;
   if (!service) return html`<${Heading} title=${name}>${name}<//><${Missing} data=${data} what="the service" />`;
   const handlers = service.handlers.filter((/** @type {any} */ each) => !handlerName || each.name === handlerName);
@@ -42,6 +45,8 @@ export default function Service({ parts }) {
     </header>
     <div class="columns">
       <div class="column-main">
+        ${handlers.length > 0 && html`<${Activity} data=${activity} service=${name} handlers=${handlers.map((/** @type {any} */ each) => each.name)} />`}
+        ${handlers.length > 0 && history.value && html`<${LastHour} of=${history.value} />`}
         ${handlerName && handlers.map((/** @type {any} */ handler) => html`<section key=${handler.name} aria-label=${handler.name}>
           ${may("invocations") && html`<${Playground} service=${service} handler=${handler} onCalled=${newest.reload} />`}
           <${Schema} title="Input" schema=${handler.input_json_schema} />
@@ -59,13 +64,13 @@ export default function Service({ parts }) {
             </tr>`)}</tbody>
           </table>`}
         </section>`}
-        <${Slowness} rows=${(history.value?.handlers ?? []).filter((/** @type {any} */ each) => !handlerName || each.handler === handlerName)} service=${name} />
+        <${Slowness} rows=${history.value?.handlers ?? []} service=${name} />
         <section aria-labelledby="newest">
           <header class="section-head"><h2 id="newest">Recent invocations</h2><span class="space"></span>
             <a href=${address(["invocations"], { service: name, handler: handlerName })}>All</a></header>
           ${newest.value?.invocations.length
             ? html`<${InvocationTable} rows=${newest.value.invocations} label="Recent invocations" />`
-            : newest.value && html`<${Empty} title="No invocations yet." />`}
+            : newest.value && html`<${Empty} title=${newest.value.cursor ? "No recent invocations." : "No invocations yet."} />`}
         </section>
       </div>
       <aside class="facts" aria-label="Settings"><dl>

@@ -4,6 +4,7 @@ import { percent, percentile, total } from "../lib/history.js";
 import { KINDS } from "../lib/services.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
+import { countText } from "../lib/totals.js";
 import { useData } from "../parts/api.js";
 import { Heading, Missing } from "../parts/basics.js";
 import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
@@ -44,7 +45,7 @@ export default function Services() {
             (/** @type {any} */ { target }) => html` <span class="tag bad">${target === name ? "paused" : `${target.split("/")[1]} paused`}</span>`,
           )}</td>
           <td class="muted wide">${handlers.length > NAMES_MAX ? counted(handlers.length, "handler") : handlers.map((/** @type {any} */ each) => each.name).join(", ")}</td>
-          <td class="end number">${inFlight ? html`<a href=${address(["invocations"], { view: "flight", service: name })}>${grouped(inFlight)}</a>` : "–"}</td>
+          <td class="end number">${inFlight || overview?.is_complete === false ? html`<a href=${address(["invocations"], { view: "flight", service: name })}>${countText(inFlight, overview.is_complete)}</a>` : "–"}</td>
           <td class="end number">${history ? rateText(ended.ended / minutes) : ""}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
           <td class="end number wide">${p95 === null ? "–" : duration(p95)}</td>

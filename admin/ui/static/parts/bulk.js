@@ -15,7 +15,7 @@ const VERBS = ["resume", "pause", "start", "retry", "restart-as-new", "cancel", 
 
 /** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, include?: string[], onClose: () => void }} props
  *   Pass either `filter`, with the admin API's list parameters, or `ids`. */
-export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = [], onClose }) {
+export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|unresolved/.test(filter.result ?? "") ? "retry" : "resume", include = [], onClose }) {
   const [verb, setVerb] = useState(first);
   const [known, setPreview] = useState({ verb, preview: /** @type {any} */ (null) });
   const preview = known.verb === verb ? known.preview : null;

@@ -1,0 +1,84 @@
+"""Decides which failures still need a retry, and which of them have the same cause.
+
+A failure is *unresolved* if the invocation failed or missed its deadline, and neither a rerun of
+its own nor one of its caller has repeated it. If the rerun fails too, it counts instead.
+"""
+
+import asyncio
+import hashlib
+
+import msgspec
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.invocations.invocation_json import Invocation
+from perdure.admin.api.rerun_safety.repeated_calls import (
+    DONE,
+    calls_of,
+    find_repetition,
+    has_been_stopped,
+)
+from perdure.admin.error_patterns import find_origin, find_step_origin, pattern_of
+from perdure.core.errors import PerdureError
+from perdure.core.ids import InvocationId, partition_key_of
+from perdure.core.labels import DEADLINE_MESSAGE
+from perdure.engine.tables import invocations
+
+_DJANGO_SERVICE = "DjangoTask"
+_CALLER_TIMEOUT_S = 1.0
+
+
+def task_of(invocation: Invocation) -> str | None:
+    """Returns the name of the Django task that an invocation runs, if any."""
+    is_task = invocation.service.partition(".")[0] == _DJANGO_SERVICE
+    return invocation.key or None if is_task else None
+
+
+def message_of(invocation: Invocation) -> str:
+    """Returns the error with which an invocation ended."""
+    if invocation.cancel_reason == "deadline":  # SDKs word this in different ways
+        return DEADLINE_MESSAGE
+    return invocation.result.message or "" if invocation.result else ""
+
+
+def group_of(invocation: Invocation) -> str:
+    """Returns the ``error`` filter for the failures with the same handler, task and cause.
+
+    This is a digest, because one error's text may be part of another's. It also spares a retry from
+    selecting by handler, which would include failures that a caller has handled.
+    """
+    message, task = message_of(invocation), task_of(invocation)
+    cause = find_origin(message) or find_step_origin(message)
+    # A task is a single step, whose final error starts with its class and has no location.
+    if cause is None and task and (name := message.partition(": ")[0]).isidentifier():
+        cause = name
+    is_late = invocation.cancel_reason == "deadline"
+    parts = (invocation.service, invocation.handler, task, is_late, cause or pattern_of(message))
+    return f"group:{hashlib.sha256(msgspec.json.encode(parts)).hexdigest()[:16]}"
+
+
+class RepeatedCalls:
+    """Finds the failed calls that a rerun of their caller has repeated. Create one per page."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._is_reachable = True
+
+    async def includes(self, id: InvocationId, row: invocations.Invocation) -> bool:
+        """Returns whether all calls to a local invocation are known to have been repeated.
+
+        Once a caller is unreachable, the rest of the page counts as unresolved, so that an outage
+        neither hides failures nor delays each row.
+        """
+        context = self._context
+        calls, is_complete = calls_of(context, id, row)
+        if not is_complete or not self._is_reachable:
+            return False
+        is_stopped = has_been_stopped(context.gateway.store(partition_key_of(id)), id)
+        try:
+            async with asyncio.timeout(_CALLER_TIMEOUT_S):
+                for call in calls:
+                    if (await find_repetition(context, call, row, is_stopped)).state != DONE.state:
+                        return False
+        except (PerdureError, TimeoutError):
+            self._is_reachable = False
+        return self._is_reachable
