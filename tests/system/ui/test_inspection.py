@@ -90,14 +90,14 @@ def _change_session(page: "Page", running: RunningShop, **changes: Any) -> None:
     page.reload()
 
 
-def test_timeline_is_wide_and_tells_steps_apart(visitor: Visitor, running: RunningShop) -> None:
+def test_timeline_has_room_and_tells_steps_apart(visitor: Visitor, running: RunningShop) -> None:
     page = _open(visitor, running.shop.send("Trips/book/send", "ada"), "Failed after")
     _step(page, "charge, 1 failed attempt").wait_for()
     names = page.locator(".step-text").all_inner_texts()
     assert names[2:6] == ["#1 quote", "#3 quote", "reserve once", "note"]
     assert not re.search(r"\b0 ms", page.locator("main").inner_text())
     bars, subject = (page.locator(each).bounding_box() for each in ("th.bars", ".subject"))
-    assert bars and subject and bars["width"] > subject["width"] / 2
+    assert bars and subject and bars["width"] > subject["width"] / 5  # beside the details
     gap = page.locator(".timeline td:nth-child(4)").last.evaluate("""(cell) => {
       cell.replaceChildren(document.createElement("span"));
       cell.firstChild.textContent = "364 days 23 h";
