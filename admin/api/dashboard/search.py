@@ -242,11 +242,12 @@ def _find_names(registry: Registry, text: str, caller: Caller) -> Iterator[Hit]:
             is_exact = small == service.name.lower()
             yield Hit(kind="service", name=service.name, is_exact=is_exact, service=service.name)
         for handler in service.handlers:
-            if small in handler.lower() and caller.may(Permission.LOOK, service.name, handler):
+            name = (f"{service.name}/{handler}" if "/" in text else handler).lower()
+            if small in name and caller.may(Permission.LOOK, service.name, handler):
                 yield Hit(
                     kind="handler",
                     name=f"{service.name}/{handler}",
-                    is_exact=small == handler.lower(),
+                    is_exact=small == name,
                     service=service.name,
                     handler=handler,
                 )

@@ -53,6 +53,15 @@ export function parseFilter(text) {
 }
 
 /**
+ * Separates the terms that misuse a keyword from plain text, such as `timed out` or `user:42`.
+ * @param {string[]} wrong @returns {{ invalid: string[], plain: string }}
+ */
+export function splitPlain(wrong) {
+  const invalid = wrong.filter((term) => Object.hasOwn(WORDS, /^-?([a-z]+):/.exec(term)?.[1] ?? ""));
+  return { invalid, plain: wrong.filter((term) => !invalid.includes(term)).join(" ").replace(/^"([^"]*)"$/, "$1") };
+}
+
+/**
  * Formats parameters as filter text.
  * @param {Record<string, string>} parameters @returns {string}
  */

@@ -1,7 +1,7 @@
 // The invocations page: a filterable, paginated list with the newest first.
 
 import { useEffect, useState } from "../vendor/libraries.js";
-import { PARAMETERS, completions, excluding, formatFilter, parseFilter } from "../lib/filters.js";
+import { PARAMETERS, completions, excluding, formatFilter, parseFilter, splitPlain } from "../lib/filters.js";
 import { counted } from "../lib/sizes.js";
 import { VIEWS } from "../lib/statuses.js";
 import { instant, moment, range } from "../lib/times.js";
@@ -18,6 +18,7 @@ import { may } from "../parts/session.js";
 import { choose as remember, settings, zone } from "../parts/settings.js";
 
 const SharedViews = lazy(() => import("../parts/shared-views.js"), "SharedViews");
+const Suggestions = lazy(() => import("../parts/suggestions.js"), "Suggestions");
 const PAGE = 50;
 const RANGES = [["", "any time"], ["5m", "last 5 min"], ["1h", "last hour"], ["24h", "last 24 hours"], ["7d", "last 7 days"]];
 const BETWEEN = "between";
@@ -54,9 +55,10 @@ function createdAfter(text) {
 
 /** @param {{ query: URLSearchParams }} props */
 function Filter({ query }) {
-  const applied = formatFilter(Object.fromEntries(query));
-  const [typed, setTyped] = useState({ applied, text: applied });
-  const text = typed.applied === applied ? typed.text : applied;
+  const plain = query.get("q") ?? "";
+  const applied = `${formatFilter(Object.fromEntries(query))} ${plain}`.trim();
+  const [typed, setTyped] = useState(/** @type {{ applied: string, text: string } | null} */ (null));
+  const text = typed?.applied === applied ? typed.text : applied;
   const setText = (/** @type {string} */ text) => setTyped({ applied, text });
   const [wrong, setWrong] = useState(/** @type {string[]} */ ([]));
   const [isUsed, use] = useState(false);
@@ -67,16 +69,18 @@ function Filter({ query }) {
   function apply(event) {
     event.preventDefault();
     const parsed = parseFilter(text);
-    setWrong(parsed.wrong);
+    const rest = splitPlain(parsed.wrong);
+    setWrong(rest.invalid);
+    if (rest.invalid.length === 0) setTyped(null);
     const cleared = Object.fromEntries(PARAMETERS.map((name) => [name, undefined]));
-    change({ ...cleared, ...parsed.parameters });
+    change({ ...cleared, ...parsed.parameters, q: rest.plain });
   }
 
   return html`<form class="filter" onSubmit=${apply}>
     <div class="filter-field">
       <${Icon} name="search" />
       <${Combobox} field=${{ id: "filter", type: "text", placeholder: "service:Checkout key:4711", "aria-label": "Filter", "aria-describedby": "filter-help" }}
-        text=${text} onText=${setText} choices=${services && deployments ? completions(text, { services, deployments }) : null} list="Filter keywords"
+        text=${text} onText=${setText} choices=${services && deployments && !(plain && text === applied) ? completions(text, { services, deployments }) : null} list="Filter keywords"
         onOpen=${() => use(true)} onChoose=${(/** @type {{ text: string }} */ choice) => setText(choice.text)}>
         ${(/** @type {{ word: string }} */ { word }) => html`<code>${word}</code>`}
       <//>
@@ -87,7 +91,8 @@ function Filter({ query }) {
     <p id="filter-help" class=${wrong.length ? "filter-help wrong" : "filter-help"} role="status">
       ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, children:hide, saga:incomplete, range:, after: or before:.` : ""}
     </p>
-  </form>`;
+  </form>
+  ${plain && html`<${Suggestions} key=${plain} text=${plain} />`}`;
 }
 
 /**
@@ -143,6 +148,8 @@ export default function Invocations() {
   const [chosen, choose] = useState(/** @type {Set<string>} */ (new Set()));
   const [isBulk, setBulk] = useState(false);
   const ids = rows.map((row) => row.id).filter((id) => chosen.has(id));
+  // Plain text doesn't narrow the list yet, so a bulk action would reach more than it suggests.
+  const isTargetClear = ids.length > 0 || !query.has("q");
   const filter = Object.fromEntries([...asked].filter(([name]) => name !== "order" && name !== "limit"));
   /** @param {string} id @param {boolean} isChosen */
   function onChoose(id, isChosen) {
@@ -180,7 +187,7 @@ export default function Invocations() {
       <${Heading} title=${`${view.title} – Invocations`}>
         ${view.name === "all" ? "Invocations" : view.title}${data.value && html` <span class="count">${count}</span>`}
       <//>
-      ${rows.length > 0 && may("invocations") && html`<button type="button" onClick=${() => setBulk(true)}>
+      ${rows.length > 0 && isTargetClear && may("invocations") && html`<button type="button" onClick=${() => setBulk(true)}>
         ${ids.length ? `Bulk action on ${counted(ids.length, "selected", "selected")}` : "Bulk action"}</button>`}
     </header>
     <nav class="tabs" aria-label="Views">

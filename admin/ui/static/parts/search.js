@@ -14,18 +14,19 @@ const WAIT_MS = 150;
 const SHOWN_MAX = 12;
 const NEWEST = 6;
 
-/** @typedef {import("../lib/places.js").Hit} Hit */
+/** @typedef {import("../lib/places.js").Hit & { filter?: Record<string, string> }} Hit */
 
 /** Returns the URL of a search result. @param {Hit} hit */
 function addressOf(hit) {
   if (hit.kind === "page") return PAGES.find((page) => page.name === hit.name)?.path || "./";
+  if (hit.filter) return address(["invocations"], hit.filter);
   const { parts, query } = placeOf(hit);
   return address(parts(hit), query?.(hit));
 }
 
 /**
  * Runs a search. An object key also finds its newest invocations, which are usually what the user
- * wants.
+ * wants. Unless it is an ID or a name, filters for the text follow the results.
  * @param {string} text @param {AbortSignal} abort @returns {Promise<Hit[]>}
  */
 async function find(text, abort) {
@@ -38,7 +39,9 @@ async function find(text, abort) {
   const newest = invocations.map((/** @type {any} */ each) => ({ kind: "invocation", name: each.target, invocation: each }));
   const pages = PAGES.filter((page) => page.name.toLowerCase().startsWith(text.toLowerCase())).map((page) => ({ kind: "page", name: page.name }));
   const manual = hits.filter((/** @type {Hit} */ { kind }) => kind === "error-code").map((/** @type {Hit} */ { name }) => ({ kind: "manual", name }));
-  return [...newest, ...manual, ...hits, ...pages].slice(0, SHOWN_MAX);
+  const isFound = hits.some((/** @type {any} */ hit) => hit.is_exact && hit.kind !== "object" && hit.kind !== "idempotency-key");
+  const filters = isFound ? [] : await (await import("./suggestions.js")).filtersFor(text, abort);
+  return [...[...newest, ...manual, ...hits, ...pages].slice(0, SHOWN_MAX), ...filters.map((each) => ({ kind: "filter", ...each }))];
 }
 
 export function Search() {
@@ -60,9 +63,9 @@ export function Search() {
   return html`<div class="search">
     <${Icon} name="search" />
     <${Combobox} field=${{ id: "search", type: "search", placeholder: "Search IDs, keys, services …", "aria-label": "Search" }}
-      text=${text} onText=${setText} choices=${hits} list="Search results" none="No matching IDs, keys or names." prefers=${true}
+      text=${text} onText=${setText} choices=${hits} list="Search results" none="The search failed. Try again." prefers=${true}
       onChoose=${(/** @type {Hit} */ hit) => go(addressOf(hit))}>
-      ${(/** @type {Hit} */ hit) => html`<${Icon} name=${hit.kind === "page" ? "right" : placeOf(hit).icon} />
+      ${(/** @type {Hit} */ hit) => html`<${Icon} name=${hit.filter ? "search" : hit.kind === "page" ? "right" : placeOf(hit).icon} />
         <span class="choice-text">${hit.invocation?.target ?? (hit.kind === "object" ? `${hit.service}/${hit.key}` : hit.name)}</span>
         ${hit.invocation ? html`<${Status} of=${hit.invocation} />` : html`<span class="muted">${hit.kind.replaceAll("-", " ")}</span>`}`}
     <//>
