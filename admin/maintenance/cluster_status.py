@@ -19,6 +19,7 @@ from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.maintenance.pending_features import HeldBack, find_held, find_held_back
+from perdure.admin.maintenance.problem_types import Failing
 from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import View, acting_leader, controller
@@ -144,7 +145,7 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     # Findings about the programs whose workers connect to this node.
     handlers: HandlerFindings = HandlerFindings()
     # Failures by component. See ``component_problems``.
-    failing: Mapping[str, Mapping[str, str]] = {}
+    failing: Mapping[str, Failing] = {}
     # None unless continuous backup has fallen behind.
     late_backup: BackupStatistics | None = None
     # True if snapshots fail because the destination belongs to another cluster or copy.

@@ -19,6 +19,8 @@ from perdure.admin.maintenance.problem_text import (
 )
 from perdure.admin.maintenance.problem_types import (
     LISTED_MAX,
+    Failing,
+    LinkedReason,
     Problem,
     ProblemAction,
     Severity,
@@ -40,16 +42,6 @@ from perdure.node.workers.crash_loops import summarize_failure
 # Ordinary bursts drain sooner.
 SLOW_QUEUE_MS = 60_000
 
-
-class LinkedReason(NamedTuple):
-    """The reason for a failure, with its own links or buttons."""
-
-    text: Spans
-    actions: tuple[ProblemAction, ...] = ()
-
-
-Failing = Mapping[str, str | LinkedReason]
-"""Maps the name of each failing item to the reason for its failure."""
 
 _WORKER_LABELS = {
     "workers": "frozen",

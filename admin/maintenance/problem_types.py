@@ -1,7 +1,8 @@
 """The types that describe cluster problems, and helpers for formatting their descriptions."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import IntEnum
+from typing import NamedTuple
 
 import msgspec
 
@@ -44,6 +45,17 @@ class ProblemAction(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str
     name: str
     part: str = ""
+
+
+class LinkedReason(NamedTuple):
+    """The reason for a component's failure, with its own links or buttons."""
+
+    text: Spans
+    actions: tuple[ProblemAction, ...] = ()
+
+
+Failing = Mapping[str, str | LinkedReason]
+"""Maps the name of each failing item to the reason for its failure."""
 
 
 class Problem(msgspec.Struct, frozen=True):

@@ -18,6 +18,7 @@ from perdure.admin.api.invocations.wait_graph import LINKS_MAX
 from perdure.admin.maintenance.stalls import InvocationProgress
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId, partition_key_of
+from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.engine.tables.invocations import Completed, Inboxed, Scheduled, modified_at_ms
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
@@ -106,10 +107,14 @@ def _progress_of(
         return make(state="waiting", awaited=_needed(reason), needs_all=bool(reason.waits_for_all))
     usual_ms = context.activity.history.usual_step_ms(target.service, target.handler, report.step)
     make = partial(make, step=report.step, usual_ms=usual_ms)
-    # Starting yet another attempt isn't progress.
-    if is_failing or attempt is None or (reason.error and not report.progress):
+    if is_failing or session is None or attempt is None:
         return make(state="failing")
     timeout_ms = decode_timed_report(steps.report).timeout_ms if steps and steps.report else 0
+    # Starting yet another attempt isn't progress, but one lost worker doesn't void a timeout.
+    failures = session.retry_state.failures_since_command
+    is_excused = timeout_ms and report.failure is None and failures < PERSISTENT_FAILURES
+    if reason.error and not (report.progress or is_excused):
+        return make(state="failing")
     return make(state="running", advanced_at_ms=attempt.active_at_ms, timeout_ms=timeout_ms)
 
 

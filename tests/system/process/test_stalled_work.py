@@ -1,12 +1,15 @@
 """A cluster reports each kind of stalled queue, and none of the queues that are merely waiting."""
 
 import asyncio
+import os
 import re
+import signal
 import sys
 
 import pytest
+from tests.sdk.connected_processes import Server, connected
 from tests.support.child_process import ManagedProcess
-from tests.support.polling import until
+from tests.support.polling import until, wait_for
 from tests.system.process.calls import post_json, request
 from tests.system.process.cluster import ClusterServers
 from tests.system.process.commands import perdure
@@ -156,6 +159,33 @@ async def stall_and_repair(cluster, worker, folder):
     await until(lambda: request(node.own_port, "GET", "/ready"), lambda probe: probe.status == 200)
     (folder / "repaired").touch()
     await until(read_stalls, lambda stalls: not stalls)
+
+
+def test_timeout_still_counts_after_a_worker_has_died(tmp_path):
+    program = tmp_path / "jobs.py"
+    program.write_text(_PROGRAM)
+    node = Server(tmp_path / "data")
+
+    def wait_for_step(id, other_than=None):
+        def read_pid():
+            step = node.admin("GET", f"perdure/invocations/{id}").get("running_step", {})
+            return step.get("worker", {}).get("pid")
+
+        return wait_for(read_pid, lambda pid: pid not in (None, other_than))
+
+    node.start()
+    try:
+        with connected(program, node.ingress_url):
+            id = node.call("Healthy/ada/run/send", "export")["invocationId"]
+            pid = wait_for_step(id)
+            os.kill(pid, signal.SIGKILL)
+            wait_for_step(id, other_than=pid)
+            wait_for(
+                lambda: node.admin("GET", f"perdure/progress/invocations?ids={id}")["invocations"],
+                lambda found: (found[0]["state"], found[0]["timeout_ms"]) == ("running", 3_600_000),
+            )
+    finally:
+        node.kill()
 
 
 def test_only_stalled_queues_are_reported(tmp_path):
