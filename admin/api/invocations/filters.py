@@ -309,7 +309,7 @@ def _parse_statuses(text: str) -> frozenset[str]:
 
 def _parse_outcomes(text: str) -> frozenset[str]:
     outcomes = _parse_names(text.lower())
-    if outcomes != {UNRESOLVED} and (unknown := outcomes - set(OUTCOMES)):
+    if set(outcomes) != {UNRESOLVED} and (unknown := outcomes - set(OUTCOMES)):
         raise ValueError(f"{min(unknown)!r}: expected {', '.join(OUTCOMES)}, or only {UNRESOLVED}")
     return outcomes
 
@@ -427,7 +427,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
     """
     error, statuses, outcomes = request.get(ERROR), request.get(STATUS), request.get(RESULT)
     unresolved = request.get(FORWARDED_UNRESOLVED)
-    if outcomes == {UNRESOLVED}:
+    if outcomes and UNRESOLVED in outcomes:
         unresolved, outcomes = UNRESOLVED, None
     if error is not None and _GROUP.fullmatch(error):
         unresolved, error = error, None

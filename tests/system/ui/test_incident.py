@@ -73,7 +73,7 @@ def test_links_lead_from_the_overview_to_a_successful_retry(
     wait_until_listed(running, "handler=deliver&result=succeeded", 3)
     page.reload()
     page.locator("dt:text-is('Rerun as') + dd a").click()
-    page.get_by_text("delivered").first.wait_for()
+    page.get_by_role("heading", level=1, name="Succeeded after").wait_for()
     retry(visitor, "Missed deadline", 1)
     wait_until_listed(running, "handler=weigh&result=succeeded", 2)
     wait_until_listed(running, "result=unresolved", 1)
