@@ -2,6 +2,8 @@
 
 A page's cost is the server's CPU time for all of its requests, after cached results have expired.
 Both nodes have the same work in flight. The exit status is 1 if a cost more than doubles.
+
+The cost does grow until the counts reach their caps, as ``--failed 1`` shows.
 """
 
 import argparse
