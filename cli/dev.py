@@ -121,7 +121,7 @@ class _Printer:
             self.opens_browser = False
             open_page(ui_url(report.admin_url))
         if self._as_json:
-            click.echo(escape_json(msgspec.json.encode(report).decode()))
+            click.echo(escape_json(msgspec.json.encode(report, enc_hook=str).decode()))
             return
         match report:
             case Started() if self._is_running:
