@@ -281,6 +281,7 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         "Open files and sockets, or -1 if the operating system doesn't report them.",
         lambda n: n.process.open_files,
     ),
+    gauge("perdure_event_loop_tasks", "Unfinished asyncio tasks.", lambda n: n.process.tasks),
     counter(
         "perdure_output_dropped_lines_total",
         "Log and worker output lines that were dropped because stderr was blocked or could not be "

@@ -1,5 +1,6 @@
-"""Measures this process's resource usage: CPU time, memory and open files."""
+"""Measures this process's resource usage: CPU time, memory, open files and tasks."""
 
+import asyncio
 import os
 
 import msgspec
@@ -18,13 +19,18 @@ class ProcessStatistics(msgspec.Struct, frozen=True):
     # This is -1 if the operating system doesn't report it.
     open_files: int
     dropped_lines: int = 0
+    tasks: int = 0
 
 
 def read_process() -> ProcessStatistics:
-    """Returns this process's current resource usage."""
+    """Returns this process's current resource usage. Call it on the event loop."""
     times = os.times()
     return ProcessStatistics(
-        times.user + times.system, resident_bytes(), _open_files(), count_dropped_lines()
+        times.user + times.system,
+        resident_bytes(),
+        _open_files(),
+        count_dropped_lines(),
+        len(asyncio.all_tasks()),
     )
 
 
