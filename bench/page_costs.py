@@ -3,7 +3,8 @@
 A page's cost is the server's CPU time for all of its requests, after cached results have expired.
 Both nodes have the same work in flight. The exit status is 1 if a cost more than doubles.
 
-The cost does grow until the counts reach their caps, as ``--failed 1`` shows.
+The ratio is highest if only the larger node has enough failures to reach the caps of the counts,
+as with ``--failed 0.25``.
 """
 
 import argparse
@@ -49,7 +50,7 @@ _PAGES = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.page_costs", description=__doc__)
-    parser.add_argument("--failed", type=int, default=20, help="the percentage that failed")
+    parser.add_argument("--failed", type=float, default=1, help="the percentage that failed")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
     costs = {page: [list[float]() for _ in _SIZES] for page in _PAGES}
@@ -74,7 +75,7 @@ def main() -> None:
     sys.exit(max(ratios) > _RATIO_MAX)
 
 
-def _fill(folder: Path, count: int, failed_percent: int) -> None:
+def _fill(folder: Path, count: int, failed_percent: float) -> None:
     stores = [open_store(folder / str(each), each) for each in range(len([*folder.iterdir()]))]
     start_ms = round(time.time() * 1000) - _DAY_MS
     source = table.Source(table.SourceKind.INGRESS)
@@ -90,7 +91,7 @@ def _fill(folder: Path, count: int, failed_percent: int) -> None:
         store.targets.put(table.target_key(target, at_ms, id), 0)
         if status is Status.PAUSED:
             store.invocations.put(id, table.Paused(spec, progress))
-        elif number % 100 < failed_percent:
+        elif hash_parts(number, "outcome") % 10_000 < 100 * failed_percent:
             outcome = InvocationOutcome.FAILED
             store.invocations.put(id, table.Completed(spec, progress, at_ms, False, None, outcome))
             store.outcomes.put(table.outcome_key(outcome, at_ms, id), 0)

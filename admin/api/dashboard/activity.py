@@ -24,7 +24,7 @@ from perdure.node.access.permissions import Permission
 
 # How many invocations are counted, and how many are examined to find them. Failures have the lower
 # caps because they accumulate, and the cost of a page mustn't grow with the stored invocations.
-_FAILURE_CAPS = {"limit": "200", "scan": "1024"}
+_FAILURE_CAPS = {"limit": "100", "scan": "256"}
 _IN_FLIGHT_CAPS = {"limit": "500", "scan": str(OVERVIEW_ROWS_MAX)}
 _STATES = {
     "running": {"status": "running"},

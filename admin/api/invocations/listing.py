@@ -107,6 +107,8 @@ _NEWEST = "newest"
 _SERVICES_MAX = 500
 # A service with at most this many keys in a partition is listed by merging the keys' indexes.
 _KEYS_MAX = 32
+# With up to this many invocations in a partition, a service's failures are found through its index.
+_SHORT_INDEX_MAX = 32
 _LAST = b"\xff" * 8  # sorts after every object's key
 _ID_PREFIX = "inv_"
 _NO_LEADER = (PartitionUnavailable, Unreachable, OutcomeUnknown)
@@ -331,10 +333,16 @@ def _sort_keys(
     # Few invocations are unfinished, so for them the status index is the more selective one.
     if "completed" in names and (groups := groups_of(partition)):
         targets = [partial(sort_keys_of_target, store, group, oldest=oldest) for group in groups]
-        indexes.append(union_of(targets))
+        # Reading another service's failure costs less than the seeks that would skip it.
+        if criteria.unresolved is None or _is_short(union_of(targets)(before)):
+            indexes.append(union_of(targets))
     elif "completed" not in names or not indexes:
         indexes.append(partial(sort_keys_after, store, stored_statuses(names), oldest=oldest))
     return sort_keys_in_all(indexes, before)
+
+
+def _is_short(sort_keys: Iterator[bytes]) -> bool:
+    return next(islice(sort_keys, _SHORT_INDEX_MAX, None), None) is None
 
 
 def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
