@@ -101,7 +101,7 @@ export function completions(text, { services, deployments }) {
     service: services.map((each) => each.name),
     handler: services.filter((each) => !service || each.name === service).flatMap((each) => each.handlers.map((handler) => handler.name)),
     deployment: deployments.map(({ id }) => id),
-    result: ENDINGS,
+    result: [...ENDINGS, "unresolved"],
     children: ["hide"],
     saga: ["incomplete"],
     range: ["5m", "1h", "24h", "7d"],

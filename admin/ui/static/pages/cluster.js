@@ -26,7 +26,7 @@ export default function Cluster() {
   const canChange = !cluster.is_single_node && may("cluster");
   return html`
     <${Heading} title="Cluster">${isFine ? `${size}, all healthy` : headline(cluster.problems[0].what)}<//>
-    <${Problems} of=${cluster.problems} />
+    <${Problems} of=${cluster.problems} onDone=${data.reload} />
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>
       <table class="rows" data-rows aria-label="Nodes">

@@ -50,7 +50,7 @@ export default function Overview() {
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
     <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found, incompleteSagas, failed.value)} /><//>
-    <${Problems} of=${cluster.value.problems} />
+    <${Problems} of=${cluster.value.problems} onDone=${cluster.reload} />
     ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
     ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} />`}
