@@ -221,8 +221,9 @@ histories: install  ## Run and replay SEEDS random programs on the SDK's event l
 grow: install  ## Scale from one node to three, five and back to three under load and crashes, ROUNDS times.
 	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/system/process/test_growth.py
 
-soak: install $(if $(CLUSTER),$(GROUP)-chaos)  ## Run a mixed load for MINUTES, and report what grows. CLUSTER=1 uses three nodes, with faults and deploys; needs root.
-	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(CLUSTER),--cluster) $(if $(SEED),--seed $(SEED))
+soak: $(if $(URLS),$(SERVER),install $(GROUP)-chaos)  ## Check for lost calls under load, on your own cluster (URLS=), or on a node (CLUSTER=1 for three) with faults, which needs root (MINUTES= RATE= SEED=).
+	$(BIN)/python -m bench.soak $(addprefix --url ,$(URLS)) $(if $(CLUSTER),--cluster) \
+		$(addprefix --minutes ,$(MINUTES)) $(addprefix --rate ,$(RATE)) $(addprefix --seed ,$(SEED))
 
 soak-http: install  ## Send a million HTTP streams through one client and server.
 	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak

@@ -15,7 +15,10 @@ from perdure import (
     step,
 )
 
-soak = Service("Soak")
+# Longer than a client retries, but short enough for the tables to reach a steady state early.
+RETENTION = {"retention": 180, "journal_retention": 180}
+
+soak = Service("Soak", **RETENTION)
 _failed_once = set[str]()
 
 
@@ -83,7 +86,7 @@ async def give_up(is_timeout: bool) -> None:
         raise TerminalError(str(error), code=422) from error
 
 
-class Recent(Object):
+class SoakRecent(Object, **RETENTION):
     texts = state(factory=list[str])
 
     @handler

@@ -1,36 +1,53 @@
-"""``python -m bench.soak``: runs a steady mixed load, and reports what keeps growing.
+"""Runs a steady load, and checks that no accepted call is lost or repeated.
 
-By default, a single node runs undisturbed. With ``--cluster``, three nodes go through faults and
-deploys. The exit code is 1 if anything had an unexpected result, and 2 if this machine can't run a
-cluster.
+With --url, the load runs against your own cluster while you break things. Otherwise, a node or a
+cluster runs on this machine with faults and deploys, which needs root, and growth fails the run.
+The exit code is 0 if the run passed, 1 if it failed, and 2 if there is no verdict.
 """
 
 import argparse
+import math
 import random
 import sys
-from functools import partial
-
-from bench import sandbox
-from bench.soak import single_node
+from urllib.parse import urlsplit
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=15)
-    parser.add_argument("--rate", type=float, default=1, help="rounds of the load per second")
-    parser.add_argument("--cluster", action="store_true", help="needs root")
-    parser.add_argument("--seed", type=int, help="of the cluster's faults; default: random")
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument("--cluster", action="store_true", help="run three nodes instead of one")
+    target.add_argument(
+        "--url", action="append", type=url, help="a load balancer or a node's ingress; repeatable"
+    )
+    parser.add_argument("--minutes", type=positive, default=30, help="default: 30")
+    parser.add_argument(
+        "--rate", type=positive, help="calls per second; default: half of the measured capacity"
+    )
+    parser.add_argument("--seed", type=int, help="repeats the order of faults; default: random")
     options = parser.parse_args()
-    if options.minutes < 0.5:
-        parser.error("--minutes must be at least 0.5")
-    if options.cluster:
-        from bench.soak import cluster  # It needs the libraries of the chaos tests.
+    if options.url:
+        from bench.soak import remote
 
-        seed = random.randrange(100_000) if options.seed is None else options.seed
-        return cluster.soak(options.minutes, options.rate, seed)
-    if options.seed is not None:
-        parser.error("--seed requires --cluster")
-    return sandbox.run("bench.soak", partial(single_node.soak, options.minutes, options.rate))
+        if options.seed is not None:
+            parser.error("--seed has no effect with --url, which injects no faults")
+        return remote.soak(options.url, options.minutes, options.rate)
+    from bench.soak import local  # It needs Linux, and the libraries of the chaos tests.
+
+    seed = random.randrange(100_000) if options.seed is None else options.seed
+    return local.soak(3 if options.cluster else 1, options.minutes, options.rate, seed)
+
+
+def positive(text: str) -> float:
+    if not 0 < float(text) < math.inf:
+        raise argparse.ArgumentTypeError("must be a positive number")
+    return float(text)
+
+
+def url(text: str) -> str:
+    parts = urlsplit(text)
+    if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
+        raise argparse.ArgumentTypeError(f"expected a URL such as http://ash:8080, not {text!r}")
+    return text
 
 
 if __name__ == "__main__":

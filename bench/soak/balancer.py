@@ -17,13 +17,17 @@ class TcpBalancer:
     def __init__(self, ports: list[int]) -> None:
         self._is_ready = dict.fromkeys(ports, True)
 
+    def are_all_ready(self) -> bool:
+        return all(self._is_ready.values())
+
     async def check_readiness(self, done: asyncio.Event) -> None:
         await asyncio.gather(*(self._follow(port, done) for port in self._is_ready))
 
     async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # asyncio would log the cancellation at the end of the run as an error.
         with closing(writer), suppress(OSError, asyncio.CancelledError):
-            if ports := [port for port, is_ready in self._is_ready.items() if is_ready]:
+            is_alone = len(self._is_ready) == 1  # Clients would connect to such a node directly.
+            if ports := [port for port, is_ready in self._is_ready.items() if is_ready or is_alone]:
                 port = random.choice(ports)
                 node_reader, node_writer = await asyncio.open_connection("127.0.0.1", port)
                 with closing(node_writer):

@@ -1,11 +1,11 @@
-"""The schedule of a cluster soak: one fault or deploy at a time, in shuffled rounds."""
+"""The schedule of a soak: one fault or deploy at a time, in shuffled rounds."""
 
 import asyncio
 import os
 import random
 import signal
 from collections import Counter
-from pathlib import Path
+from contextlib import suppress
 
 from tests.system.chaos.faults import CUT_SECONDS, FAULTS, FaultContext
 from tests.system.process.driver import pause
@@ -19,23 +19,24 @@ _FAULT_SECONDS_MAX = 600.0  # including the recovery
 _RESTARTING = ("kill", "restart", "wiped-disk")
 _DISRUPTING = ("partition", "one-way", "broken-link", "flapping-link", "freeze", "kill-workers")
 _CLUSTER_WIDE = ("loss", "delay", "store-outage", "deploy", "deploy")
+_SINGLE_NODE = ("freeze", "kill-workers", "loss", "store-outage", "deploy")
 
 
-async def inject_faults(cluster: SoakCluster, folder: Path, done: asyncio.Event) -> Counter[str]:
+async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[str]:
     """Injects faults until ``done`` is set, and returns how often each was injected."""
     faults = FAULTS | {
-        "restart": _restart,
+        "restart": lambda _: cluster.restart(cluster.victim),
         "kill-workers": _kill_workers,
         "store-outage": _cut_store,
         "deploy": lambda _: cluster.deploy(),
     }
-    names = [*_RESTARTING, *_DISRUPTING, *_CLUSTER_WIDE]
+    names = [*_RESTARTING, *_DISRUPTING, *_CLUSTER_WIDE] if len(cluster.nodes) > 1 else _SINGLE_NODE
     dice, injected, pending = random.Random(cluster.options.seed), Counter[str](), list[str]()
     while not done.is_set():
         pending = pending or dice.sample(names, len(names))
         name = pending.pop()
         cluster.victim = dice.choice(cluster.nodes[1:] if name in _RESTARTING else cluster.nodes)
-        context = FaultContext(cluster, 0, folder)  # Without time to repeat, it strikes once.
+        context = FaultContext(cluster, 0, cluster.timeline.folder)  # It strikes only once.
         context.dice = dice
         injected[name] += 1
         cluster.timeline.note(name if name in _CLUSTER_WIDE else f"{name} of {cluster.victim.name}")
@@ -47,16 +48,10 @@ async def inject_faults(cluster: SoakCluster, folder: Path, done: asyncio.Event)
     return injected
 
 
-async def _restart(context: FaultContext) -> None:
-    node = context.run.victim
-    code = await asyncio.to_thread(node.stop, _FAULT_SECONDS_MAX)
-    context.run.timeline.expect(code == 0, f"{node.name} exited with {code} after SIGTERM")
-    node.start()
-
-
 async def _kill_workers(context: FaultContext) -> None:
     for pid in group_processes(context.run.victim)["workers"]:
-        os.kill(pid, signal.SIGKILL)
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 async def _cut_store(context: FaultContext) -> None:

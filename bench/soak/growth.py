@@ -1,40 +1,90 @@
-"""Samples of resource usage, and the report of how each column grows."""
+"""Compares the thirds of a soak. After the first, which is a warm-up, nothing may grow."""
 
-from itertools import chain, pairwise
+from collections.abc import Sequence
 
-from bench.footprint import Footprint
-
-_PERIODS = 6
+GROWTH_MAX = 0.05
+# Expiry, trimming and the deletion of backups take up to ten minutes to reach a steady state.
+JUDGED_MINUTES_MIN = 30
+MARGINS = {
+    "node-1 server MB": 5,
+    "node-1 metadata MB": 2,
+    "node-1 server fds": 20,
+    "node-1 metadata fds": 5,
+    "node-1 server threads": 4,
+    "node-1 tasks": 20,
+    "node-1 files": 5,
+    "node-1 WAL MB": 68,  # one file
+    "log records": 5_000,
+    "table rows MB": 0.5,
+    "store MB": 5,
+    "store objects": 50,
+}
+"""The columns that are judged, and the growth that each is allowed even if it exceeds 5%."""
 
 Sample = dict[str, float]
-"""Values by column, always including ``minute``. A node that is down has no values."""
+"""Values by column. Whatever a fault has made unreachable is missing, except for ``_TOTALS``."""
+
+# Counted since the start. ``timed calls`` is an index into the load's latencies.
+_TOTALS = ("minute", "calls", "timed calls", "server CPU s", "worker CPU s")
 
 
-def footprint_columns(name: str, footprint: Footprint) -> Sample:
-    return {
-        f"{name} MB": footprint.memory_mb,
-        f"{name} fds": footprint.descriptors,
-        f"{name} threads": footprint.threads,
-        f"{name} CPU s": footprint.cpu_s,
-    }
+def find_growth(samples: list[Sample], columns: Sequence[str]) -> list[str]:
+    """Describes each column that has grown too much, or that couldn't be measured."""
+    _, middle, last = _thirds(samples)
+    findings = []
+    for name in columns:
+        before, after = _floor(middle, name), _floor(last, name)
+        if before is None or after is None:
+            findings.append(f"{name} couldn't be measured")
+        elif after - before > max(before * GROWTH_MAX, MARGINS[name]):
+            findings.append(f"{name} grew from {before:.1f} to {after:.1f}")
+    return findings
 
 
-def report_growth(samples: list[Sample]) -> None:
-    """Prints each column's minimum in successive periods of the run, and its overall peak.
+def format_thirds(samples: list[Sample], latencies: Sequence[float]) -> str:
+    """Returns a table with the rate, costs and latency of each third, and each column's floor."""
+    names = dict.fromkeys(name for sample in samples for name in sample if name not in _TOTALS)
+    thirds = [
+        _performance(third, latencies) | {f"floor of {name}": _floor(third, name) for name in names}
+        for third in _thirds(samples)
+    ]
+    rows = [f"{'third':<36}{'first':>11}{'middle':>11}{'last':>11}"]
+    for name in dict.fromkeys(name for third in thirds for name in third):
+        cells = ("-" if each.get(name) is None else f"{each[name]:.1f}" for each in thirds)
+        rows.append(f"{name:<36}" + "".join(f"{cell:>11}" for cell in cells))
+    return "\n".join(rows)
 
-    Garbage and log records are released in bursts, so a fitted slope would depend on when the run
-    ends. A leak raises the minimum in every period, whereas a cache levels off.
+
+def _thirds(samples: list[Sample]) -> list[list[Sample]]:
+    """Splits the samples. Neighbouring thirds share one, so that their totals add up."""
+    last = len(samples) - 1
+    return [samples[last * third // 3 : last * (third + 1) // 3 + 1] for third in range(3)]
+
+
+def _floor(samples: list[Sample], name: str) -> float | None:
+    """Returns a column's tenth percentile.
+
+    Garbage and log records are released in bursts, so only a leak raises the low values. The very
+    lowest would be misleading, because an outage drains the tables for a moment.
     """
-    count = min(_PERIODS, len(samples))
-    bounds = [len(samples) * number // count for number in range(count + 1)]
-    periods = [samples[start:end] for start, end in pairwise(bounds)]
-    print()
-    _print_row("lowest from minute", [f"{each[0]['minute']:.1f}" for each in periods], "peak")
-    for name in dict.fromkeys(name for sample in samples for name in sample if name != "minute"):
-        values = [[sample[name] for sample in period if name in sample] for period in periods]
-        lowest = [f"{min(each):.1f}" if each else "-" for each in values]
-        _print_row(name, lowest, f"{max(chain(*values)):.1f}")
+    values = sorted(sample[name] for sample in samples if name in sample)
+    return values[len(values) // 10] if values else None
 
 
-def _print_row(title: str, lowest: list[str], peak: str) -> None:
-    print(f"{title:<28}", *(f"{cell:>9}" for cell in (*lowest, peak)))
+def _performance(samples: list[Sample], latencies: Sequence[float]) -> dict[str, float | None]:
+    first, last = samples[0], samples[-1]
+    added = {name: last[name] - first[name] for name in _TOTALS if name in first}
+    timed = sorted(latencies[int(first["timed calls"]) : int(last["timed calls"])])
+    if not timed:
+        return {}
+    return {
+        "calls per second": added["calls"] / added["minute"] / 60,
+        **{
+            f"{role} CPU per call, ms": added[f"{role} CPU s"] / added["calls"] * 1000
+            for role in ("server", "worker")
+            if f"{role} CPU s" in added
+        },
+        "median latency, ms": timed[len(timed) // 2] * 1000,
+        "99th percentile, ms": timed[len(timed) * 99 // 100] * 1000,
+        "longest call, ms": timed[-1] * 1000,
+    }

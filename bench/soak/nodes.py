@@ -13,33 +13,33 @@ from tests.system.process.calls import request
 from tests.system.process.driver import RunOptions
 
 from bench.apps import soak_orders
+from bench.footprint import read_footprint
 from bench.processes import ROOT, BenchFailed
 from bench.soak.timeline import Timeline
 
 METRICS = 5122
 S3 = 8333
-_NODES = ("node-1", "node-2", "node-3")
-# Longer than a client retries, but short enough for the tables to reach a steady state early.
-_RETENTION = "3m"
+PARTITIONS = 6  # Three nodes share one machine.
+_STOP_SECONDS = 120.0
 
 
 class SoakCluster(ClusterView):
-    """Three nodes and their object store, as a target for the faults of the chaos tests."""
+    """The nodes and their object store, as a target for the faults of the chaos tests."""
 
-    def __init__(self, folder: Path, seed: int, timeline: Timeline) -> None:
+    def __init__(self, node_count: int, seed: int, timeline: Timeline) -> None:
         self.options = RunOptions(seed=seed, kills=0)
         self.timeline = timeline
-        self.ledger = folder / "ledger.txt"
-        self.ledger.touch()
-        self.ledger.chmod(0o666)  # The nodes don't run as root.
+        folder, names = timeline.folder, [f"node-{number + 1}" for number in range(node_count)]
+        self.ledger = folder / "ledger"
+        self.ledger.mkdir()
         self.release = 0
         self._program = folder / "program" / "orders.py"
         self._program.parent.mkdir()
         compose = read_services(known_images=IMAGES)
-        services = {name: self._with_program(compose[name]) for name in _NODES}
+        services = {name: self._with_program(compose[name], node_count > 1) for name in names}
         services["store"] = replace(compose["store"], ports=((S3, S3),))
         self.machine = Machine(folder, services, seed=seed, disk_bytes=None, publish=False)
-        self.nodes = [self.machine.containers[name] for name in _NODES]
+        self.nodes = [self.machine.containers[name] for name in names]
         self.store = self.machine.containers["store"]
         self.removed = set[str]()
         self.victim = self.nodes[0]
@@ -47,8 +47,30 @@ class SoakCluster(ClusterView):
     async def start(self) -> None:
         self._write_program()
         self.machine.start()
+        await self.wait_serving()
+
+    async def wait_serving(self) -> None:
         await self.wait_healed()
         await self._wait_released()
+
+    async def restart(self, node: Container) -> None:
+        code = await asyncio.to_thread(node.stop, _STOP_SECONDS)
+        self.timeline.expect(code == 0, f"{node.name} exited with {code} after SIGTERM")
+        node.start()
+
+    async def destroy_and_restore(self) -> None:
+        """Kills every node, and starts it with an empty disk, as the manual describes."""
+        pids = [pid for node in self.nodes for pid in node.processes()]
+        for node in self.nodes:
+            node.kill()
+        # A process that is still exiting could write to its disk.
+        await until(lambda: not read_footprint(pids).descriptors)
+        for node in self.nodes:
+            node.disk.wipe()
+            destination = node.service.environment["PERDURE_SNAPSHOTS__DESTINATION"]
+            node.environment["PERDURE_CLUSTER__RESTORE_FROM"] = destination
+            node.start()
+        await self.wait_serving()
 
     async def deploy(self) -> None:
         """Edits the program, and reloads one node after another."""
@@ -82,7 +104,7 @@ class SoakCluster(ClusterView):
     async def _wait_released(self) -> None:
         async def read_releases() -> set[bytes]:
             ports = [node.ports[INGRESS] for node in self.nodes]
-            return {(await request(port, "POST", "/Orders/release")).body for port in ports}
+            return {(await request(port, "POST", "/SoakOrders/release")).body for port in ports}
 
         await until(read_releases, lambda releases: releases == {b"%d" % self.release})
 
@@ -90,17 +112,22 @@ class SoakCluster(ClusterView):
         source = Path(soak_orders.__file__).read_text()
         self._program.write_text(source.replace("RELEASE = 0", f"RELEASE = {self.release}"))
 
-    def _with_program(self, node: Service) -> Service:
+    def _with_program(self, node: Service, is_clustered: bool) -> Service:
+        settings = {
+            name: value
+            for name, value in node.environment.items()
+            if is_clustered or not name.startswith("PERDURE_CLUSTER__")
+        }
+        perdure = ("python", "-m", "bench.soak.server")
         return replace(
             node,
-            command=("perdure", "server", str(self._program), "--processes", "1"),
+            command=(*perdure, "server", str(self._program), "--processes", "1"),
             ports=(*node.ports, (METRICS, METRICS)),
             environment={
-                **node.environment,
-                "PERDURE_RETENTION__JOURNAL": _RETENTION,
-                "PERDURE_RETENTION__IDEMPOTENCY": _RETENTION,
-                "PERDURE_WORKER__PARTITION_COUNT": "6",  # Three nodes share one machine.
-                "LEDGER": str(self.ledger),
+                **settings,
+                "PERDURE_SNAPSHOTS__INTERVAL": "1m",
+                "PERDURE_WORKER__PARTITION_COUNT": str(PARTITIONS),
+                "SOAK_LEDGER": str(self.ledger),
                 "PYTHONPATH": str(ROOT),
             },
         )

@@ -1,4 +1,4 @@
-"""What happens during a cluster soak. Failures are recorded, so that the run can continue."""
+"""What happens during a soak. Failures are recorded, so that the run can continue."""
 
 import time
 from collections import Counter
@@ -6,27 +6,33 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+VIOLATION = "violation"
+# An outage can fail thousands of calls. The rest of each kind appear only in the file.
+_PRINTED_MAX = 10
+
 
 class Timeline:
     """Prints events and appends them to a file, in UTC like the nodes' logs."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, folder: Path) -> None:
         self.failures = Counter[str]()
-        self._path = path
+        self.folder = folder
+        self.path = folder / "timeline.txt"
 
-    def note(self, text: str) -> None:
+    def note(self, text: str, *, is_printed: bool = True) -> None:
         line = f"{time.strftime('%T', time.gmtime())} {text}"
-        print(line, flush=True)
-        with self._path.open("a") as file:
+        if is_printed:
+            print(line, flush=True)
+        with self.path.open("a") as file:
             print(line, file=file)
 
     def fail(self, kind: str, text: str) -> None:
         self.failures[kind] += 1
-        self.note(f"FAILED ({kind}) {text}")
+        self.note(f"{kind}: {text}", is_printed=self.failures[kind] <= _PRINTED_MAX)
 
     def expect(self, is_true: bool, violation: str) -> None:
         if not is_true:
-            self.fail("violation", violation)
+            self.fail(VIOLATION, violation)
 
     @contextmanager
     def recording(self, kind: str, subject: str) -> Iterator[None]:

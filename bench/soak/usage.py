@@ -1,20 +1,26 @@
 """Samples what a cluster uses: processes, disks, logs and the object store."""
 
 import asyncio
+import json
+import math
+import os
 import re
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+from typing import Any
 
 import botocore.session
 from botocore.config import Config
+from botocore.exceptions import ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as StoreUnreachable
-from botocore.exceptions import HTTPClientError
 from tests.system.namespaces.machine import Container, NamespaceError
 from tests.system.process.calls import NoResponse, request
 
 from bench.footprint import MB, disk_mb, read_footprint
-from bench.soak.growth import Sample, footprint_columns
-from bench.soak.nodes import METRICS, S3, SoakCluster
+from bench.soak.growth import Sample
+from bench.soak.nodes import METRICS, PARTITIONS, S3, SoakCluster
+from perdure.node.snapshots.snapshot_format import manifest_key
 
 _TIMEOUT_SECONDS = 3.0
 # The columns that add up all series of a metric, with their units.
@@ -23,7 +29,7 @@ _METRICS = {
     "tables MB": ("perdure_tables_disk_bytes", MB),
     "live data MB": ("perdure_tables_live_bytes", MB),
     "log segments": ("perdure_cluster_partition_segments", 1),
-    "log records": ("perdure_cluster_partition_held_records", 1),
+    "tasks": ("perdure_event_loop_tasks", 1),
 }
 
 
@@ -32,6 +38,9 @@ class Sampler:
 
     def __init__(self, cluster: SoakCluster) -> None:
         self._nodes = cluster.nodes
+        self._timeline = cluster.timeline
+        # The last reading of every process that has ever run, so that restarts lose no CPU time.
+        self._cpu_s = {"server": dict[int, float](), "worker": dict[int, float]()}
         settings = cluster.nodes[0].service.environment
         self._bucket = settings["PERDURE_SNAPSHOTS__DESTINATION"].split("/")[2]
         self._store = botocore.session.get_session().create_client(
@@ -44,29 +53,66 @@ class Sampler:
         )
 
     async def sample(self) -> Sample:
-        sample, led_records = Sample(), list[float]()
-        for node in self._nodes:
-            with suppress(NoResponse, TimeoutError, NamespaceError):
-                columns = await _sample_node(node)
-                led_records.append(columns.pop("log records"))
-                sample |= {f"{node.name} {name}": value for name, value in columns.items()}
-        if len(led_records) == len(self._nodes):
-            sample["log records"] = sum(led_records)
-        with suppress(StoreUnreachable, HTTPClientError):
-            sample |= await asyncio.to_thread(self._sample_store)
-        return sample
+        sample = self._sample_cpu()
+        with self._timeline.recording("sampling", "reading the usage"):
+            await asyncio.gather(
+                self._add_nodes(sample), asyncio.to_thread(self._add_store, sample)
+            )
+        return dict(sorted(sample.items()))
 
-    def _sample_store(self) -> Sample:
-        pages = self._store.get_paginator("list_objects_v2").paginate(Bucket=self._bucket)
-        sizes = [item["Size"] for page in pages for item in page.get("Contents", ())]
-        return {"store objects": len(sizes), "store MB": sum(sizes) / MB}
+    def _sample_cpu(self) -> Sample:
+        for node in self._nodes:
+            for role, pids in group_processes(node).items():
+                readings = self._cpu_s["worker" if role == "workers" else "server"]
+                for pid in pids:
+                    readings[pid] = max(readings.get(pid, 0), read_footprint([pid]).cpu_s)
+        return {f"{role} CPU s": sum(each.values()) for role, each in self._cpu_s.items()}
+
+    async def _add_nodes(self, sample: Sample) -> None:
+        pages = await asyncio.gather(*map(_read_metrics, self._nodes))
+        first = self._nodes[0]
+        columns = _sample_node(first, pages[0])
+        sample |= {f"{first.name} {name}": value for name, value in columns.items()}
+        held = _values("".join(pages), "perdure_cluster_partition_held_records")
+        if len(held) == PARTITIONS:  # Otherwise, a leader is changing.
+            sample["log records"] = sum(held)
+
+    def _add_store(self, sample: Sample) -> None:
+        with suppress(StoreUnreachable, HTTPClientError, ClientError):
+            pages = self._store.get_paginator("list_objects_v2").paginate(Bucket=self._bucket)
+            sizes = {
+                item["Key"]: item["Size"] for page in pages for item in page.get("Contents", ())
+            }
+            sample |= {"store objects": len(sizes), "store MB": sum(sizes.values()) / MB}
+            if sets := [key for key in sizes if re.search(r"/sets/[\w-]+\.json$", key)]:
+                sample["table rows MB"] = self._count_row_bytes(max(sets)) / MB
+
+    @cache  # noqa: B019 - the sampler lives as long as the process
+    def _count_row_bytes(self, set_key: str) -> int:
+        """Returns the uncompressed size of all rows in a snapshot set, at no cost to the nodes."""
+        prefix, total = set_key.rpartition("sets/")[0], 0
+        for member in self._read_document(set_key)["members"]:
+            snapshot = member["snapshot"]
+            key = prefix + manifest_key(member["partition"], snapshot["lsn"], snapshot["id"])
+            total += sum(pack["used_size"] for pack in self._read_document(key)["packs"])
+        return total
+
+    def _read_document(self, key: str) -> Any:
+        return json.load(self._store.get_object(Bucket=self._bucket, Key=key)["Body"])
+
+
+async def read_backup_lag(node: Container) -> float:
+    """Returns the age in seconds of the oldest change that a restore would lose."""
+    lags = _values(await _read_metrics(node), "perdure_snapshots_backup_lag_seconds")
+    return max(lags, default=math.inf)
 
 
 def group_processes(node: Container) -> dict[str, list[int]]:
     """Returns the ids of a node's processes by role, or nothing if the node is down."""
-    if node.process is None:
+    try:
+        server, *children = node.processes()
+    except (AssertionError, NamespaceError):  # Another thread may be stopping it.
         return {}
-    server, *children = node.processes()
     groups = {"server": [server], "metadata": [], "workers": []}
     for pid in children:
         with suppress(FileNotFoundError, ProcessLookupError):  # It has exited.
@@ -75,16 +121,30 @@ def group_processes(node: Container) -> dict[str, list[int]]:
     return groups
 
 
-async def _sample_node(node: Container) -> Sample:
-    async with asyncio.timeout(_TIMEOUT_SECONDS):
-        response = await request(node.ports[METRICS], "GET", "/metrics")
-    if response.status != 200:
-        raise NoResponse(f"{node.name} is starting or stopping")
-    sample = Sample()
+async def _read_metrics(node: Container) -> str:
+    """Returns a node's metrics, or an empty string if it doesn't respond."""
+    with suppress(NoResponse, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
+            return (await request(node.ports[METRICS], "GET", "/metrics")).body.decode()
+    return ""
+
+
+def _values(metrics: str, name: str) -> list[float]:
+    return [float(value) for value in re.findall(rf"\n{name}\b.* (\S+)", metrics)]
+
+
+def _sample_node(node: Container, metrics: str) -> Sample:
+    sample = {
+        "disk MB": disk_mb(node.disk.path),
+        "files": sum(len(files) for _, _, files in os.walk(node.disk.path)),
+    }
     for role, pids in group_processes(node).items():
-        sample |= footprint_columns(role, read_footprint(pids))
+        if pids:
+            used = read_footprint(pids)
+            sample[f"{role} MB"] = used.memory_mb
+            sample[f"{role} fds"] = used.descriptors
+            sample[f"{role} threads"] = used.threads
     for column, (metric, unit) in _METRICS.items():
-        values = re.findall(rf"\n{metric}\b.* (\S+)", response.body.decode())
-        sample[column] = sum(map(float, values)) / unit
-    output_mb = node.log_path.stat().st_size / MB
-    return sample | {"disk MB": disk_mb(node.disk.path), "output MB": output_mb}
+        if values := _values(metrics, metric):
+            sample[column] = sum(values) / unit
+    return sample

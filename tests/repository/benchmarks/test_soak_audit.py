@@ -23,3 +23,8 @@ def test_each_accepted_order_must_be_credited_exactly_once(ends, credits, violat
     pairs = (end.split("=") for end in ends.split())
     lines = [Line("end", order, 2, receipt, "inv_1") for order, receipt in pairs]
     assert audit_orders(lines, {"tea": "a/1", "pot": None}, {"a": credits}) == violations
+
+
+def test_order_that_has_started_must_finish_even_if_its_client_failed():
+    lines = [Line("ran", "tea", 0, "nonce", "inv_1")]
+    assert audit_orders(lines, {}, {"a": 0}) == ["tea was accepted but never finished"]

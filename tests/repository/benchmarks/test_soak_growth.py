@@ -1,20 +1,55 @@
-"""The soak's report distinguishes a leak from memory that is released in bursts."""
+"""The soak distinguishes a leak from a warm-up, a sawtooth and an outage."""
 
-from bench.soak.growth import report_growth
+from importlib import import_module
+
+import pytest
+from bench.soak.growth import find_growth, format_thirds
+from bench.soak.server import TIMERS_MS
+
+MEMORY = "node-1 server MB"
 
 
-def test_only_a_leak_raises_the_minimum(capsys) -> None:
-    samples = [{"minute": n, "garbage": n % 10, "leak": n % 10 + n // 10} for n in range(60)]
-    samples[0]["stopped"] = 7
-    report_growth(samples)
-    assert [" ".join(line.split()) for line in capsys.readouterr().out.strip().splitlines()] == [
-        "lowest from minute 0.0 10.0 20.0 30.0 40.0 50.0 peak",
-        "garbage 0.0 0.0 0.0 0.0 0.0 0.0 9.0",
-        "leak 0.0 1.0 2.0 3.0 4.0 5.0 14.0",
-        "stopped 7.0 - - - - - 7.0",
+@pytest.mark.parametrize(
+    ("memory", "has_grown"),
+    [
+        pytest.param(lambda n: 200 + n % 10 * 20, False, id="sawtooth"),
+        pytest.param(lambda n: 200 + n % 10 * 20 + n / 5, True, id="leak under a sawtooth"),
+        pytest.param(lambda n: 2 * min(n, 100), False, id="warm-up"),
+        pytest.param(lambda n: 50 if 150 < n < 155 else 200, False, id="outage"),
+        pytest.param(lambda n: 200 + 9 * (n >= 200), False, id="within five percent"),
+        pytest.param(lambda n: 200 + 11 * (n >= 200), True, id="beyond five percent"),
+        pytest.param(lambda n: 20 + 4 * (n >= 200), False, id="within the margin"),
+    ],
+)
+def test_only_a_rising_floor_fails(memory, has_grown):
+    samples = [{MEMORY: memory(n)} for n in range(301)]
+    assert bool(find_growth(samples, [MEMORY])) == has_grown
+
+
+def test_column_without_samples_fails():
+    assert find_growth([{MEMORY: 1}] * 10 + [{}] * 10, [MEMORY]) == [
+        f"{MEMORY} couldn't be measured"
     ]
 
 
-def test_single_sample_is_reported(capsys) -> None:
-    report_growth([{"minute": 0, "threads": 3}])
-    assert capsys.readouterr().out.split()[-3:] == ["threads", "3.0", "3.0"]
+def test_each_third_has_its_own_cost_and_latency():
+    samples = [
+        {"minute": n, "calls": 600 * n, "timed calls": n, "server CPU s": 0.6 * n * n}
+        for n in range(4)
+    ]
+    rows = [" ".join(row.split()) for row in format_thirds(samples, [0.01, 0.02, 0.04]).split("\n")]
+    assert rows[1:4] == [
+        "calls per second 10.0 10.0 10.0",
+        "server CPU per call, ms 1.0 3.0 5.0",
+        "median latency, ms 10.0 20.0 40.0",
+    ]
+
+
+def test_single_sample_is_reported():
+    assert MEMORY in format_thirds([{"minute": 0, "calls": 0, "timed calls": 0, MEMORY: 3}], [])
+
+
+@pytest.mark.slow
+def test_shortened_timers_exist():
+    for (module, name), value in TIMERS_MS.items():
+        assert getattr(import_module(f"perdure.node.snapshots.{module}"), name) > value
