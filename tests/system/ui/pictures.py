@@ -21,12 +21,12 @@ FOLDER = Path(__file__).resolve().parents[3] / "docs/pictures"
 # Name, address, width and height, theme. In braces: the name of an invocation.
 PICTURES = (
     ("ui-overview", "", 1180, 1100, "light"),
-    ("ui-why", "invocations/{order 4707}", 1180, 640, "light"),
-    ("ui-deadlock", "invocations/{anna to ben}", 1180, 640, "dark"),
+    ("ui-why", "invocations/{order 4707}", 1440, 700, "light"),
+    ("ui-deadlock", "invocations/{anna to ben}", 1440, 700, "dark"),
     ("ui-phone", "invocations/{order 4707}", 390, 780, "light"),
-    ("ui-children", "invocations/{all accounts}", 1180, 720, "light"),
-    ("ui-failure", "invocations/{one account}", 1180, 615, "light"),
-    ("ui-inspect", "invocations/{one account}", 1180, 664, "light"),
+    ("ui-children", "invocations/{all accounts}", 1440, 800, "light"),
+    ("ui-failure", "invocations/{one account}", 1440, 760, "light"),
+    ("ui-inspect", "invocations/{one account}", 1440, 870, "light"),
 )
 _BILLING_PICTURES = ("ui-children", "ui-failure", "ui-inspect")
 # Replaces this machine's name and paths with those of an imaginary server.
@@ -61,7 +61,6 @@ def _take(browser: Browser, running: RunningShop, name: str, place: str, options
     if name == "ui-inspect":
         page.get_by_role("button", name=INSPECT).click()
         page.wait_for_selector(".call-line")
-        page.evaluate("scrollTo(0, document.body.scrollHeight)")
     page.evaluate(_ANONYMIZE, [str(Path(__file__).resolve().parent), socket.gethostname()])
     png = base64.b64encode(page.screenshot(path=SCREENSHOTS / f"{name}.png")).decode()
     page.goto("about:blank")
