@@ -16,6 +16,7 @@ class TcpBalancer:
 
     def __init__(self, ports: list[int]) -> None:
         self._is_ready = dict.fromkeys(ports, True)
+        self._tasks = set[asyncio.Task[None]]()  # The event loop has only weak references.
 
     def are_all_ready(self) -> bool:
         return all(self._is_ready.values())
@@ -24,6 +25,8 @@ class TcpBalancer:
         await asyncio.gather(*(self._follow(port, done) for port in self._is_ready))
 
     async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._tasks.add(task := asyncio.current_task())
+        task.add_done_callback(self._tasks.discard)
         # asyncio would log the cancellation at the end of the run as an error.
         with closing(writer), suppress(OSError, asyncio.CancelledError):
             is_alone = len(self._is_ready) == 1  # Clients would connect to such a node directly.
