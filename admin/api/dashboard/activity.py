@@ -17,7 +17,7 @@ from perdure.admin.api.invocations.filters import HANDLER, SERVICE, UNRESOLVED
 from perdure.admin.api.invocations.invocation_json import Invocations
 from perdure.admin.api.invocations.listing import list_invocations
 from perdure.admin.api.invocations.unresolved import group_of, message_of, task_of
-from perdure.admin.error_patterns import beginning_of
+from perdure.admin.error_patterns import beginning_of, mask
 from perdure.core.limits import OVERVIEW_ROWS_MAX, OVERVIEW_SHARED_MS
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
@@ -40,7 +40,8 @@ class FailedGroup(msgspec.Struct, kw_only=True):
     """Unresolved failures of one handler or Django task that have the same cause.
 
     `filter` selects exactly this group, in a list or a job. `example` is the ID of its newest
-    invocation, and `text` is that invocation's error.
+    invocation, and `text` is that invocation's error. `has_other_messages` is true if the errors
+    differ in more than their numbers and IDs.
     """
 
     service: str
@@ -51,6 +52,7 @@ class FailedGroup(msgspec.Struct, kw_only=True):
     last_at: Time
     filter: dict[str, str]
     count: Count = 0
+    has_other_messages: bool = False
 
 
 class FailedGroups(msgspec.Struct, kw_only=True):
@@ -135,6 +137,7 @@ async def _group_failures(context: Context, caller: Caller) -> FailedGroups:
             )
         group = groups[error]
         group.count += 1
+        group.has_other_messages |= mask(beginning_of(message_of(row))) != mask(group.text)
         group.last_at = max(group.last_at, row.modified_at)
     largest = sorted(groups.values(), key=lambda each: -each.count)
     return FailedGroups(groups=largest, is_complete=_is_complete(page))

@@ -4,7 +4,7 @@ import asyncio
 import os
 from pathlib import Path
 
-from perdure import Service, TerminalError, step
+from perdure import Retry, Service, TerminalError, step
 
 post, office = Service("Post"), Service("Office")
 
@@ -34,6 +34,16 @@ async def weigh() -> None:
 @post.handler
 async def stamp() -> None:
     raise ConnectionError("the printer is offline")
+
+
+@step(retry=Retry(tries=1))
+async def dial(error: str) -> None:
+    raise OSError(error)
+
+
+@office.handler
+async def phone(error: str) -> None:
+    await dial(error)
 
 
 @office.handler

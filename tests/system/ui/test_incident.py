@@ -103,3 +103,12 @@ def test_capped_counts_are_never_exact_or_zero(visitor: Visitor, running: Runnin
     page.get_by_role("link", name="100+ failed").wait_for()
     page.get_by_role("row", name="weigh").get_by_role("link", name="? failed").wait_for()
     assert visitor.open("services/Office").wait_for_selector("[aria-label='0 failed']")
+
+
+def test_group_says_if_its_messages_differ(visitor: Visitor, running: RunningProgram) -> None:
+    for number, error in enumerate(("busy", "no such number")):
+        running.shop.send("Office/phone/send", error)
+        running.shop.send("Post/deliver/send", f"no route to depot {number}")
+    wait_until_listed(running, "result=unresolved", 4)
+    rows = visitor.open("").get_by_role("row").filter(has_text="messages differ")
+    assert "Office/phone" in rows.inner_text()

@@ -59,7 +59,7 @@ export default function Overview() {
     ${found.failures.length > 0 && html`<${Failures} of=${found.failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
     ${(failed.error || failed.value?.groups.length > 0 || failed.value?.is_complete === false) && html`<${FailedGroups} data=${failed} />`}
     ${found.queues.length > 0 && html`<${Queues} of=${found.queues} />`}
-    ${deployments.all?.length === 0 && found.services.length === 0
+    ${may("cluster") && deployments.all?.length === 0 && found.services.length === 0
       ? html`<${FirstService} onDone=${deployments.reload} />`
       : html`<${Services} of=${found.services} isComplete=${found.is_complete} handlers=${history.value?.handlers ?? []} />`}
     ${!found.is_complete && html`<p class="muted">Failure groups, keys and services are based on the newest ${grouped(found.looked_at)} in-flight invocations.</p>`}

@@ -98,7 +98,7 @@ function Pauses({ of, target, onDone }) {
   const pauses = (of.pauses ?? []).filter((/** @type {any} */ pause) => target === of.name || covers(pause));
   return html`
     ${pauses.map((/** @type {any} */ pause) => html`<div class="lead" key=${pause.target}>
-      <strong class="bad">${pause.target} was paused</strong> <${Ago} at=${pause.since} />. Its calls are waiting.${" "}
+      <strong class="bad">${pause.target} was paused</strong> <${Ago} at=${pause.since} />. Any calls wait until you resume it.${" "}
       ${may("invocations") && html`<${Act} title="Resume" target=${`${pathOf(pause.target)}/resume`} question=${`All waiting calls to ${pause.target} will run.`} onDone=${onDone} />`}
     </div>`)}
     ${may("invocations") && !pauses.some(covers) && html`<div class="actions"><${Act} title="Pause" target=${`${pathOf(target)}/pause`} onDone=${onDone}

@@ -32,21 +32,26 @@ export function useDeployments() {
  *   `all`, `handlers` and `failures` are the arguments of `changes` in lib/history.js. */
 export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false }) {
   const [taken, takeBack] = useState(/** @type {import("../lib/history.js").Change | null} */ (null));
-  // A worker started with `--only` has its own deployment, so skip back to the last one with other code.
+  // A worker started with `--only` has its own deployment, so count all those with its code as one version.
   const withOtherCode = (/** @type {import("../lib/history.js").Change} */ change) => {
     if (!areSiblings(change.deployment, change.former)) return [change];
-    const latest = { ...change.deployment, use: { ...change.deployment.use, latest_of: change.services } };
+    const siblings = all.filter((each) => areSiblings(each, change.deployment));
+    const rows = handlers.map((row) => (siblings.some(({ id }) => id === row.deployment) ? { ...row, deployment: change.deployment.id } : row));
+    const latest = { ...change.deployment, created_at: siblings[0].created_at, use: { ...change.deployment.use, latest_of: change.services } };
     const earlier = all.slice(0, all.indexOf(change.former)).filter((each) => !areSiblings(each, latest));
-    return changes([...earlier, latest], handlers, failures).filter(({ deployment }) => deployment === latest);
+    return changes([...earlier, latest], rows, failures).filter(({ deployment }) => deployment === latest);
   };
   const found = changes(all, handlers, failures).flatMap(withOtherCode).filter(({ isBad }) => isBad || !isOnlyBad);
+  // Rolling back to a version of a program needs a worker that still takes new calls.
+  const workers = useData(found.some(({ former }) => former.use.processes?.length) ? "perdure/workers" : null, { every: 5000 }).value?.workers ?? [];
+  const canServe = (/** @type {any} */ { id, use }) => !use.processes || workers.some((/** @type {any} */ each) => each.deployment === id && !each.is_draining);
   return html`${found.map((change) => html`<section key=${change.deployment.id + change.services} class=${change.isBad ? "deploy bad-deploy" : "deploy"} aria-label="New version">
       <${Icon} name=${change.isBad ? "failing" : "deployments"} class=${change.isBad ? "bad" : ""} />
       <div>
         <h2>${change.isBad ? "New version is failing" : "New version"}: ${someOf(change.services)}</h2>
         <p><${Side} of=${change.now} />, registered <${Ago} at=${change.deployment.created_at} />. Previous version: <${Side} of=${change.before} />.</p>
       </div>
-      ${may("deployments") && change.former.use.processes?.length !== 0 && html`<button type="button" class=${change.isBad ? "main" : ""} onClick=${() => takeBack(change)}>Roll back</button>`}
+      ${may("deployments") && canServe(change.former) && html`<button type="button" class=${change.isBad ? "main" : ""} onClick=${() => takeBack(change)}>Roll back</button>`}
     </section>`)}
     ${taken && html`<${TakeBack} of=${taken} onClose=${() => takeBack(null)} onDone=${onDone} />`}`;
 }

@@ -27,7 +27,8 @@ export function FailedGroups({ data }) {
         const isOne = group.count === 1 && isComplete;
         return html`<tr key=${group.filter.error}>
           <td class="message-cell"><a class="row-link" href=${isOne ? address(["invocations", group.example]) : address(["invocations"], group.filter)}>${
-            group.filter.result === "cancelled" ? "Missed deadline" : group.text || "No message"}</a>
+            group.filter.result === "cancelled" ? "Missed deadline" : group.text || "No message"}</a>${
+            group.has_other_messages && html` <span class="tag">messages differ</span>`}
             <span class="narrow muted">${name}</span></td>
           <td class="wide name-cell">${name}</td>
           <td class="end number">${countText(group.count, isComplete)}<span class="narrow"> ${isOne ? "invocation" : "invocations"}</span></td>
