@@ -11,12 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from perdure.admin.maintenance.node_components import NodeComponents
-from perdure.admin.maintenance.problem_text import (
-    compose,
-    link,
-    linked_problem,
-    list_spans,
-)
+from perdure.admin.maintenance.problem_text import compose, link, linked_problem, list_spans
 from perdure.admin.maintenance.problem_types import (
     LISTED_MAX,
     Failing,

@@ -11,28 +11,14 @@ import msgspec
 
 from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.checks.problems import check_problems
-from perdure.admin.maintenance.problem_text import (
-    compose,
-    link,
-    linked_problem,
-    list_spans,
-    moment,
-)
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    ProblemAction,
-    Severity,
-    list_names,
-)
+from perdure.admin.maintenance.problem_text import compose, link, linked_problem, list_spans, moment
+from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, list_names
 from perdure.admin.maintenance.stalls import Stall, stall_problems
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.ruleset import ServicePause
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait
-from perdure.node.invoker.session_statistics import (
-    is_incompatible,
-    lacks_handler,
-)
+from perdure.node.invoker.session_statistics import is_incompatible, lacks_handler
 from perdure.proto.check_exchange import CheckReport
 
 _MESSAGE_CHARACTERS = 1_000

@@ -5,15 +5,8 @@ from collections.abc import Iterator, Sequence
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, Silence
 from perdure.admin.maintenance.failure_domains import down_domains
 from perdure.admin.maintenance.node_shortage import needs_recovery, recover_command
-from perdure.admin.maintenance.problem_text import (
-    compose,
-)
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    ProblemAction,
-    Severity,
-    list_names,
-)
+from perdure.admin.maintenance.problem_text import compose
+from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, list_names
 from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import NodeRole, StorageState, WorkerState

@@ -11,13 +11,8 @@ from operator import methodcaller
 
 from msgspec.structs import replace
 
-from perdure.admin.maintenance.problem_text import (
-    reword,
-)
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    list_names,
-)
+from perdure.admin.maintenance.problem_text import reword
+from perdure.admin.maintenance.problem_types import Problem, list_names
 
 _NODES = "\0"  # a placeholder for the reporting nodes in a description
 

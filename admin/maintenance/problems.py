@@ -27,18 +27,8 @@ from perdure.admin.maintenance.node_shortage import (
 from perdure.admin.maintenance.partition_problems import partition_problems, replica_problems
 from perdure.admin.maintenance.pending_features import held_back_problems
 from perdure.admin.maintenance.problem_groups import group_problems
-from perdure.admin.maintenance.problem_text import (
-    compose,
-    link,
-    linked_problem,
-    reword,
-)
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    ProblemAction,
-    Severity,
-    list_names,
-)
+from perdure.admin.maintenance.problem_text import compose, link, linked_problem, reword
+from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, list_names
 from perdure.admin.maintenance.zone_problems import outage_problems, zone_problems
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.membership import MemberState

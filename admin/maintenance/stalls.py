@@ -17,12 +17,7 @@ from perdure.admin.maintenance.problem_text import (
     linked_problem,
     moment,
 )
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    ProblemAction,
-    Severity,
-    Spans,
-)
+from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, Spans
 
 # A step is overdue once it has been silent for this multiple of its usual duration.
 OVERDUE_FACTOR = 5

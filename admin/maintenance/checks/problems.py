@@ -6,16 +6,8 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from perdure.admin.maintenance.problem_text import (
-    compose,
-    link,
-    linked_problem,
-)
-from perdure.admin.maintenance.problem_types import (
-    Problem,
-    Severity,
-    Spans,
-)
+from perdure.admin.maintenance.problem_text import compose, link, linked_problem
+from perdure.admin.maintenance.problem_types import Problem, Severity, Spans
 from perdure.core.escaping import escape
 from perdure.proto import check
 from perdure.proto.check_exchange import CheckReport, describe_coverage
