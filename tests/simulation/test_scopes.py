@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 from tests.engine.pool_checks import check_pools
 from tests.simulation.harness.cluster.cluster_faults import PLAIN
-from tests.simulation.harness.cluster.cluster_machine import ClusterLife
+from tests.simulation.harness.cluster.cluster_machine import ClusterLife, Machine
 from tests.simulation.harness.cluster.fixed_rules import LIMITS, REQUESTS, FixedRules
 from tests.simulation.harness.cluster.simulated_cluster import THREE, SimulatedCluster
 from tests.simulation.harness.environment.loop import SimLoop, run
@@ -20,7 +20,6 @@ from perdure.engine.commands.commands import Command
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.runtime.cluster_runtime import ClusterPorts
 
 
 class ScopedCluster(SimulatedCluster):
@@ -74,15 +73,16 @@ class UpgradedScopes(ScopedCluster):
     def __init__(self, loop: SimLoop, seed: int) -> None:
         super().__init__(loop, seed)
         self.luck = random.Random(f"upgrade {seed}")
+        self._started = set[str]()
         for machine in self.machines:
             machine.apply_version = self.luck.choice((1, FLOW_CONTROL - 1, APPLY_VERSION))
         self.machines[self.luck.randrange(3)].apply_version = FLOW_CONTROL - 1
 
-    def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
+    def before_join(self, machine: Machine) -> None:
         """Upgrades the machine if this isn't its first process."""
-        if ports.joined.value.generation > 1 and self.luck.random() < 0.5:
-            life.machine.apply_version = APPLY_VERSION
-        return ports
+        if machine.name in self._started and self.luck.random() < 0.5:
+            machine.apply_version = APPLY_VERSION
+        self._started.add(machine.name)
 
     async def _heal(self) -> None:
         await super()._heal()

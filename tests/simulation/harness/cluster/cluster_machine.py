@@ -183,6 +183,7 @@ class ClusterLife:
         """Starts the node as in production, until it takes part in the cluster."""
         world, machine = self.world, self.machine
         entropy = SimEntropy(dice := random.Random(world.dice.getrandbits(64)))
+        world.before_join(machine)
         joined = await self.join_cluster(entropy)
         catalogue = world.make_catalogue()
         caller = world.make_caller(self, dice) or self._service(dice)

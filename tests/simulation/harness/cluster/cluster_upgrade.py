@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 from tests.simulation.harness.cluster.cluster_faults import PLAIN
-from tests.simulation.harness.cluster.cluster_machine import ClusterLife
+from tests.simulation.harness.cluster.cluster_machine import Machine
 from tests.simulation.harness.cluster.simulated_cluster import THREE, Shape, SimulatedCluster
 from tests.simulation.harness.environment.loop import OWNER, SimLoop
 
@@ -24,7 +24,6 @@ from perdure.engine.invocations import workflow_state
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Spec
 from perdure.node.partition.leader import Leader
-from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.proto import service_pb2 as pb
 
 _FLOWS = ("spring", "autumn")
@@ -36,6 +35,7 @@ class UpgradedCluster(SimulatedCluster):
     def __init__(self, loop: SimLoop, seed: int, shape: Shape = THREE) -> None:
         super().__init__(loop, seed, shape, (*PLAIN, "rolling", "rolling"))
         self.luck = random.Random(f"upgrade {seed}")
+        self._started = set[str]()
         for machine in self.machines:
             machine.apply_version = self.luck.choice(tuple(VERSIONS))
         for request in self.work.requests:
@@ -46,12 +46,11 @@ class UpgradedCluster(SimulatedCluster):
                 program = json.dumps(json.loads(body) + flows).encode()
                 request.command = replace(command, input=input_entry([], program))
 
-    def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
+    def before_join(self, machine: Machine) -> None:
         """Upgrades the machine if this isn't its first process."""
-        machine = life.machine
-        if ports.joined.value.generation > 1 and self.luck.random() < 0.7:
+        if machine.name in self._started and self.luck.random() < 0.7:
             machine.apply_version = APPLY_VERSION
-        return ports
+        self._started.add(machine.name)
 
     def apply_versions(self) -> set[int]:
         """Returns the apply versions of all tables in the cluster."""

@@ -137,6 +137,9 @@ class SimulatedCluster:
         """Returns the monitor that checks this cluster."""
         return Monitor()
 
+    def before_join(self, machine: Machine) -> None:
+        """Called before a starting process registers itself and its release."""
+
     def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
         """Adds ports to a new process; called within it."""
         return ports
