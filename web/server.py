@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import UTC, datetime
+from math import inf
 
 import msgspec
 
@@ -28,6 +29,9 @@ from perdure.web.tls import ServerTls, TlsProtocol
 __all__ = ["Application", "Exchange", "HttpServer", "ServerLimits", "ServerStatistics"]
 
 log = logger("http")
+
+# Limits how long a burst of new connections can hold up one iteration of the event loop.
+_ACCEPTS_MAX = 64
 
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
@@ -105,7 +109,7 @@ class HttpServer:
         if tls is not None:
             self._make_protocol = lambda: TlsProtocol(tls, self._accept())
         self._listener = await loop.create_server(
-            self._make_protocol,
+            self._on_connection,
             host,
             port,
             backlog=BACKLOG,
@@ -118,14 +122,16 @@ class HttpServer:
         """Starts serving on a port that is already bound, and returns its number."""
         if tls is not None:
             self._make_protocol = lambda: TlsProtocol(tls, self._accept())
-        self._listener = await held.serve(self._make_protocol)
+        self._listener = await held.serve(self._on_connection)
         self._begin_checks()
         return held.port
 
     async def listen_unix(self, bound: socket.socket) -> None:
         """Starts accepting connections on a bound Unix socket."""
         loop = asyncio.get_running_loop()
-        self._listener = await loop.create_unix_server(self._accept, sock=bound, backlog=BACKLOG)
+        self._listener = await loop.create_unix_server(
+            self._on_connection, sock=bound, backlog=BACKLOG
+        )
         self._begin_checks()
 
     async def adopt(self, connected: socket.socket) -> None:
@@ -275,6 +281,18 @@ class HttpServer:
             waiting = _accept_waiting(listener)
         await asyncio.gather(*map(self.adopt, waiting))
 
+    def _on_connection(self) -> asyncio.BaseProtocol:
+        """Returns the protocol for a new connection, and accepts those that are queued behind it.
+
+        Unlike asyncio, uvloop accepts only one connection per iteration. A busy loop has so few
+        iterations that new clients and health checks would wait for seconds.
+        """
+        listener = self._listener
+        if listener is not None and not isinstance(listener.get_loop(), asyncio.BaseEventLoop):
+            for connected in _accept_waiting(listener, _ACCEPTS_MAX):
+                self._adopting.start(self.adopt(connected))
+        return self._make_protocol()
+
     def _accept(self) -> ServerConnection:
         self._accepted += 1
         return ServerConnection(self)
@@ -310,14 +328,14 @@ def _pause(listener: asyncio.Server) -> None:
             loop.remove_reader(sock)
 
 
-def _accept_waiting(listener: asyncio.Server) -> list[socket.socket]:
-    """Accepts and returns all connections in the listener's backlog, without blocking."""
+def _accept_waiting(listener: asyncio.Server, limit: float = inf) -> list[socket.socket]:
+    """Accepts and returns the connections in the listener's backlog, without blocking."""
     accepted = list[socket.socket]()
     for sock in listener.sockets:
         with socket.socket(fileno=os.dup(sock.fileno())) as listening:
             listening.setblocking(False)
             with suppress(OSError):  # The backlog is empty, or too many files are open.
-                while True:
+                while len(accepted) < limit:
                     with suppress(ConnectionAbortedError):  # reset while it was waiting
                         accepted.append(listening.accept()[0])
     return accepted
