@@ -492,6 +492,7 @@ class WorkerPlacement(Placement):
         - An isolated worker's exit status is still unknown. The session then waits for the status.
         """
         session, lost, isolated = self._session, deaths.lost, self._isolated
+        deaths.forget_survivors(self._owners.workers.has_crashed)
         if lost is None or not self._owners.workers.has_crashed(lost):
             deaths.lost = None
             return False

@@ -75,6 +75,7 @@ class CrashHistory:
         self.has_crashed_alone = False
         self.crash: StepCrash | None = None
         self.was_released = False  # cleared of suspicion because another culprit was found
+        self._presumed_dead: dict[str, Worker] = {}  # counted only because they stayed away
 
     @property
     def is_suspect(self) -> bool:
@@ -85,9 +86,20 @@ class CrashHistory:
         return self.count_as_suspect >= CULPRIT_DEATHS
 
     def add(self, worker: Worker) -> None:
-        self.count_as_suspect += self.is_suspect
-        self.count += 1
+        """Counts a worker that hasn't reconnected in time. A process can only die once."""
+        if worker.id not in self._presumed_dead:
+            self._presumed_dead[worker.id] = worker
+            self.count_as_suspect += self.is_suspect
+            self.count += 1
         self.last = worker
+
+    def forget_survivors(self, has_crashed: Callable[[Worker], bool]) -> None:
+        """Stops counting the workers that have come back, because only their connections failed."""
+        for worker in [*self._presumed_dead.values()]:
+            if not has_crashed(worker):
+                del self._presumed_dead[worker.id]
+                self.count -= 1
+                self.count_as_suspect = max(self.count_as_suspect - 1, 0)
 
     def add_crash(self, cause: str, step: RunningStep | None) -> None:
         """Records that the invocation crashed an isolated worker.
@@ -110,6 +122,7 @@ class CrashHistory:
         if self.was_released or self.has_crashed_alone or not self.last or self.last.id != worker:
             return False
         self.was_released, self.count = True, SUSPECT_DEATHS - 1
+        self._presumed_dead.clear()
         return True
 
 

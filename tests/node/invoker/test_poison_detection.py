@@ -125,3 +125,20 @@ def test_only_a_step_without_a_limit_is_paused_after_three_crashes(has_limit: bo
         )
         deaths.add_crash("died with SIGSEGV", step)
     assert deaths.is_culprit is not has_limit
+
+
+def test_losing_the_same_worker_repeatedly_counts_as_one_crash() -> None:
+    deaths = CrashHistory(0)
+    for _ in range(5):
+        deaths.add(DEAD)
+    assert (deaths.count, deaths.is_suspect) == (1, False)
+
+
+def test_only_workers_that_have_come_back_are_forgotten() -> None:
+    deaths = CrashHistory(0)
+    for worker in (Worker("a", "dp"), DEAD, Worker("b", "dp")):
+        deaths.add(worker)
+    deaths.forget_survivors(lambda worker: worker == DEAD)
+    assert (deaths.count, deaths.count_as_suspect) == (1, 0)
+    deaths.add(Worker("a", "dp"))
+    assert deaths.is_suspect

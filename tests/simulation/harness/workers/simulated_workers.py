@@ -187,6 +187,13 @@ class WorkerCluster(SimulatedCluster):
         self.workers.append(worker)
         return worker
 
+    async def disconnect(self, worker: SimWorker, seconds: float) -> None:
+        """Resets a worker's connections, and keeps it from reconnecting for a while."""
+        self._sockets.reset(worker.name)
+        self._sockets.cut.add(worker.name)
+        await asyncio.sleep(seconds)
+        self._sockets.reconnect(worker.name)
+
     def _open_nodes(self) -> dict[str, NodeSide]:
         return {life.machine.name: self._sides[life] for life in self.lives()}
 
