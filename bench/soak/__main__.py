@@ -11,6 +11,8 @@ import random
 import sys
 from urllib.parse import urlsplit
 
+from perdure.node.process_setup import allow_open_files
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
@@ -25,6 +27,7 @@ def main() -> int:
     )
     parser.add_argument("--seed", type=int, help="repeats the order of faults; default: random")
     options = parser.parse_args()
+    allow_open_files()  # During an outage, each waiting call holds a connection.
     if options.url:
         from bench.soak import remote
 

@@ -22,7 +22,7 @@ import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from select import select
+from select import POLLIN, poll
 from typing import Any
 
 from tests.support.ports import free_port
@@ -268,7 +268,9 @@ class Container:
         if self._begun is not None:
             begun, self._begun = self._begun, None
             try:
-                select([begun], [], [], _START_SECONDS)  # it has written a byte, or has ended
+                poller = poll()  # select() is limited to descriptors below 1,024.
+                poller.register(begun, POLLIN)
+                poller.poll(_START_SECONDS * 1000)  # it has written a byte, or has ended
             finally:
                 os.close(begun)
         if not (found := children(self.process.pid)):
