@@ -53,7 +53,7 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
     loop.add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # as Ctrl-C does
     await cluster.start()
     timeline, verified = cluster.timeline, asyncio.Event()
-    balancer = TcpBalancer([node.ports[INGRESS] for node in cluster.nodes])
+    balancer = TcpBalancer({node.ports[INGRESS]: node.name for node in cluster.nodes}, timeline)
     listener = await asyncio.start_server(balancer.forward, "127.0.0.1", 0, backlog=4096)
     url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
     async with listener, asyncio.TaskGroup() as group, open_load([url], timeline) as load:
@@ -67,7 +67,7 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
             await cluster.restart(cluster.nodes[0])
             await cluster.wait_serving()
             await until(balancer.are_all_ready)
-        await _run_with_faults(cluster, load, minutes, rate)
+        await _run_with_faults(cluster, load, balancer, minutes, rate)
         with timeline.recording(VIOLATION, "checking the ledger"):
             await check_ledger(cluster.ledger, load, timeline)
         if len(cluster.nodes) > 1:
@@ -80,12 +80,14 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
         verified.set()
 
 
-async def _run_with_faults(cluster: SoakCluster, load: Load, minutes: float, rate: float) -> None:
+async def _run_with_faults(
+    cluster: SoakCluster, load: Load, balancer: TcpBalancer, minutes: float, rate: float
+) -> None:
     timeline, done = cluster.timeline, asyncio.Event()
     _, injected, samples = await asyncio.gather(
         load.run(minutes, rate, done),
         inject_faults(cluster, done),
-        take_samples(load, timeline, done, Sampler(cluster).sample),
+        take_samples(load, timeline, done, Sampler(cluster, balancer).sample),
     )
     timeline.note(f"injected: {_list_counts(injected)}")
     timeline.note(f"results:\n{format_thirds(samples, load.latencies)}")

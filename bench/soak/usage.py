@@ -14,10 +14,12 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as StoreUnreachable
+from tests.system.chaos.cluster_view import INGRESS
 from tests.system.namespaces.machine import Container, NamespaceError
 from tests.system.process.calls import NoResponse, request
 
 from bench.footprint import MB, disk_mb, read_footprint
+from bench.soak.balancer import TcpBalancer
 from bench.soak.growth import Sample
 from bench.soak.nodes import METRICS, PARTITIONS, S3, SoakCluster
 from perdure.node.snapshots.snapshot_format import manifest_key
@@ -36,7 +38,8 @@ _METRICS = {
 class Sampler:
     """Takes samples, which leave out whatever a fault has made unreachable."""
 
-    def __init__(self, cluster: SoakCluster) -> None:
+    def __init__(self, cluster: SoakCluster, balancer: TcpBalancer) -> None:
+        self._balancer = balancer
         self._nodes = cluster.nodes
         self._timeline = cluster.timeline
         # The last reading of every process that has ever run, so that restarts lose no CPU time.
@@ -71,7 +74,7 @@ class Sampler:
     async def _add_nodes(self, sample: Sample) -> None:
         pages = await asyncio.gather(*map(_read_metrics, self._nodes))
         first = self._nodes[0]
-        columns = _sample_node(first, pages[0])
+        columns = _sample_node(first, pages[0], self._balancer.connections[first.ports[INGRESS]])
         sample |= {f"{first.name} {name}": value for name, value in columns.items()}
         held = _values("".join(pages), "perdure_cluster_partition_held_records")
         if len(held) == PARTITIONS:  # Otherwise, a leader is changing.
@@ -133,8 +136,9 @@ def _values(metrics: str, name: str) -> list[float]:
     return [float(value) for value in re.findall(rf"\n{name}\b.* (\S+)", metrics)]
 
 
-def _sample_node(node: Container, metrics: str) -> Sample:
+def _sample_node(node: Container, metrics: str, connections: int) -> Sample:
     sample = {
+        "client connections": connections,
         "disk MB": disk_mb(node.disk.path),
         "files": sum(len(files) for _, _, files in os.walk(node.disk.path)),
     }
@@ -144,6 +148,10 @@ def _sample_node(node: Container, metrics: str) -> Sample:
             sample[f"{role} MB"] = used.memory_mb
             sample[f"{role} fds"] = used.descriptors
             sample[f"{role} threads"] = used.threads
+    # An outage fills the clients' pools, which would dwarf a leak in the server. A node that
+    # doesn't respond hasn't accepted all of those connections, so it can't be measured.
+    if (descriptors := sample.pop("server fds", None)) and metrics:
+        sample["server fds"] = descriptors - connections
     for column, (metric, unit) in _METRICS.items():
         if values := _values(metrics, metric):
             sample[column] = sum(values) / unit
