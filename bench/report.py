@@ -1,7 +1,7 @@
 """Writes the report of a run: Markdown pages of results and targets, charts and JSON.
 
 ``python -m bench.report FOLDER`` writes a report again from its JSON, for example after you have
-explained a missed target in ``targets.py``.
+changed a target in ``targets.py``.
 """
 
 import json

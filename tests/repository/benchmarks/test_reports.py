@@ -24,16 +24,10 @@ def _line(results: Results, start: str) -> str:
     return line
 
 
-def test_cause_is_shown_only_for_a_missed_target() -> None:
-    row = "| time to first result |"
-    assert _line(_results({"perdure": {_START: 0.5}}), row).endswith("| met |")
-    missed = _line(_results({"perdure": {_START: 0.6}}), row)
-    assert "not met." in missed and "importing" in missed
-
-
-def test_missed_target_without_a_cause_says_so() -> None:
-    results = _results({"perdure": {"start: memory idle, MB": 81}})
-    assert "not met. The cause is unknown." in _line(results, "| idle memory |")
+@pytest.mark.parametrize(("seconds", "verdict"), [(2.0, "| 1 | met |"), (3.0, "| 1.5 | not met |")])
+def test_time_is_judged_relative_to_the_reference(seconds, verdict) -> None:
+    results = _results({"perdure": {_START: seconds}, "reference": {_START: 2.0}})
+    assert _line(results, "| time to first result,").endswith(verdict)
 
 
 def test_bulk_enqueue_is_compared_with_each_measured_queue() -> None:
@@ -66,7 +60,7 @@ def test_targets_are_published_outside_the_manual(
     manual, targets = tmp_path / "docs", tmp_path / "targets.md"
     monkeypatch.setattr(report, "PUBLISHED", manual)
     monkeypatch.setattr(report, "PUBLISHED_TARGETS", targets)
-    report.write(_results({"perdure": {_START: 0.6}}), manual)
+    report.write(_results({"perdure": {"start: memory idle, MB": 81}}), manual)
     (page,) = manual.glob("*.md")
     assert "not met" in targets.read_text() and "not met" not in page.read_text()
 
