@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -23,11 +24,16 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 
 class Reader:
-    """Does what a page says, in an empty folder."""
+    """Does what a page says, starting in a checkout."""
 
-    def __init__(self, page: str, folder: Path) -> None:
+    def __init__(self, page: str, home: Path) -> None:
         self.page = (ROOT / page).read_text()
-        self.folder = folder
+        checkout = home / "perdure"
+        checkout.mkdir()
+        shutil.copy(ROOT / "pyproject.toml", checkout)  # pytest also finds it from a subfolder
+        script = f"{self._line('^mkdir')} && pwd"
+        output = subprocess.check_output(["sh", "-c", script], cwd=checkout, text=True)
+        self.folder = folder = Path(output.strip())
         self._port = free_port()
         admin_port = free_port()
         self._environment = {"PERDURE_ADMIN_URL": f"http://127.0.0.1:{admin_port}"}
@@ -100,9 +106,10 @@ class Reader:
 
     def test(self) -> None:
         """Runs the tests that were saved, as ``pytest`` does."""
-        command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
+        command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider"]
         done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+        assert "configfile" not in done.stdout, "our settings need plugins that readers don't have"
 
     def _command(self, pattern: str, invocation: str = "") -> list[str]:
         line = self._line(pattern).replace("inv_1…", invocation)
