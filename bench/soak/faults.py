@@ -14,18 +14,21 @@ from bench.soak.nodes import SoakCluster
 from bench.soak.usage import group_processes
 
 _CALM_SECONDS = 30.0
+# A single node has no failover. Once its listen backlog is full, clients soon report it as down.
+_SHORT_FREEZE_SECONDS = 10.0
 _FAULT_SECONDS_MAX = 600.0  # including the recovery
 # These faults spare the first node, because a restart would hide its leaks.
 _RESTARTING = ("kill", "restart", "wiped-disk")
 _DISRUPTING = ("partition", "one-way", "broken-link", "flapping-link", "freeze", "kill-workers")
 _CLUSTER_WIDE = ("loss", "delay", "store-outage", "deploy", "deploy")
-_SINGLE_NODE = ("freeze", "kill-workers", "loss", "store-outage", "deploy")
+_SINGLE_NODE = ("short-freeze", "kill-workers", "loss", "store-outage", "deploy")
 
 
 async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[str]:
     """Injects faults until ``done`` is set, and returns how often each was injected."""
     faults = FAULTS | {
         "restart": lambda _: cluster.restart(cluster.victim),
+        "short-freeze": _freeze_briefly,
         "kill-workers": _kill_workers,
         "store-outage": _cut_store,
         "deploy": lambda _: cluster.deploy(),
@@ -46,6 +49,12 @@ async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[st
                 await cluster.wait_healed()
         await pause(done, _CALM_SECONDS)
     return injected
+
+
+async def _freeze_briefly(context: FaultContext) -> None:
+    context.run.victim.freeze()
+    await context.wait(_SHORT_FREEZE_SECONDS)
+    context.run.victim.thaw()
 
 
 async def _kill_workers(context: FaultContext) -> None:
