@@ -332,10 +332,10 @@ def _accept_waiting(listener: asyncio.Server, limit: float = inf) -> list[socket
     """Accepts and returns the connections in the listener's backlog, without blocking."""
     accepted = list[socket.socket]()
     for sock in listener.sockets:
-        with socket.socket(fileno=os.dup(sock.fileno())) as listening:
+        # An OSError means that the backlog is empty, or that too many files are open.
+        with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as listening:
             listening.setblocking(False)
-            with suppress(OSError):  # The backlog is empty, or too many files are open.
-                while len(accepted) < limit:
-                    with suppress(ConnectionAbortedError):  # reset while it was waiting
-                        accepted.append(listening.accept()[0])
+            while len(accepted) < limit:
+                with suppress(ConnectionAbortedError):  # reset while it was waiting
+                    accepted.append(listening.accept()[0])
     return accepted

@@ -1,6 +1,8 @@
 """A busy event loop has few iterations per second, so each must accept many connections."""
 
 import asyncio
+import os
+import resource
 import socket
 import struct
 from contextlib import ExitStack
@@ -103,5 +105,23 @@ def test_stopping_in_the_middle_of_a_burst_loses_no_request(send_burst):
             await asyncio.sleep(0)
             await server.retire(0)
         assert len(app.exchanges) == _CLIENTS
+
+    run(work)
+
+
+def test_connection_that_takes_the_last_descriptor_is_served():
+    async def work():
+        app, limits = Echo(), resource.getrlimit(resource.RLIMIT_NOFILE)
+        async with serving(app) as (_, port):
+            with socket.create_connection(("127.0.0.1", port)) as client:
+                os.close(lowest_free := os.dup(client.fileno()))
+                resource.setrlimit(resource.RLIMIT_NOFILE, (lowest_free + 1, limits[1]))
+                try:
+                    for _ in range(3):
+                        await asyncio.sleep(0)
+                finally:
+                    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+                client.sendall(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+                await until(lambda: app.exchanges)
 
     run(work)
