@@ -40,7 +40,13 @@ class _Answering(BaseHTTPRequestHandler):
         self.server.keys.append(self.headers["idempotency-key"])
         self.server.traces.append(self.headers.get_all("traceparent"))
         answers = self.server.answers
-        status, headers, body = answers.pop(0) if len(answers) > 1 else answers[0]
+        self._respond(*(answers.pop(0) if len(answers) > 1 else answers[0]))
+
+    def do_GET(self) -> None:
+        """Answers the health check that a client sends if a failure happened to be slow."""
+        self._respond(*self.server.answers[-1])
+
+    def _respond(self, status: int, headers: dict[str, str], body: bytes) -> None:
         self.send_response(status)
         for name, text in {**headers, "content-length": str(len(body))}.items():
             self.send_header(name, text)
