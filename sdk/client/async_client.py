@@ -609,7 +609,7 @@ class Client:
             if is_answer(check, failure):
                 retries.resume(clock.monotonic())
                 return
-            if (pause_s := retries.on_check_failure(clock.monotonic())) is None:
+            if (pause_s := retries.on_check_failure(check, clock.monotonic())) is None:
                 break
             await self._pause(pause_s)
         if isinstance(check, StreamFailure):

@@ -4,6 +4,9 @@ A request normally gets three attempts, so that a server that is down is reporte
 are two exceptions. A wait that a proxy has ended is resumed any number of times, provided that the
 server answers a health check. And once a node has reported that it is cut off, the limit is a
 deadline, because a load balancer may refuse connections until the cluster has recovered.
+
+The first few connections that fail immediately don't count as attempts. A load balancer keeps
+choosing a dead node until its next probe, and only a new connection can reach another one.
 """
 
 from perdure.core.limits import CUT_OFF_HOLD_MS, ROUTE_TIMEOUT_MS
@@ -12,6 +15,8 @@ from perdure.web.buffered_response import WholeResponse
 from perdure.web.request_stream import StreamFailure
 
 _TRIES = 3
+# With one of three nodes dead, a random choice fails all 12 tries of one request in 500,000.
+_RECONNECTS_MAX = 9
 _PAUSE_S, _PAUSE_S_MAX = 0.2, 1.0
 # The share of the timeout for the first attempt. The retry may reach another node.
 _FIRST_SHARE = 1 / 3
@@ -35,7 +40,7 @@ class Retries:
         self._total_s = timeout_s
         self._is_wait = is_wait
         self._started_at = self._attempted_at = now
-        self._failures = self._timeouts = 0
+        self._failures = self._timeouts = self._reconnects = 0
         self._deadline: float | None = None
         self._silence_s = max(timeout_s or 0, _SILENCE_S_MIN)
         self.check_timeout_s = self._silence_s / _TRIES
@@ -54,10 +59,12 @@ class Retries:
     def start_checks(self, now: float) -> None:
         """Gives the health checks their own attempts and their own time limit."""
         self._started_at = self._attempted_at = now
-        self._failures = 0
+        self._failures = self._reconnects = 0
 
-    def on_check_failure(self, now: float) -> float | None:
+    def on_check_failure(self, check: WholeResponse | StreamFailure, now: float) -> float | None:
         """Returns the delay before the next health check, or None if the client should give up."""
+        if self._take_reconnect(check, now):
+            return 0
         self._failures += now - self._attempted_at < _IMMEDIATE_S
         pause_s = min(_PAUSE_S * self._failures, _PAUSE_S_MAX)
         self._attempted_at = now + pause_s
@@ -67,10 +74,13 @@ class Retries:
 
     def resume(self, now: float) -> None:
         """Forgets all failures, because the server has answered a health check."""
-        self._attempted_at, self._failures, self._timeouts, self._deadline = now, 0, 0, None
+        self._attempted_at, self._deadline = now, None
+        self._failures = self._timeouts = self._reconnects = 0
 
     def on_failure(self, response: WholeResponse | StreamFailure, now: float) -> float | None:
         """Returns the delay before the next attempt, or None if the client should give up."""
+        if self._take_reconnect(response, now):
+            return 0
         held_s, self._attempted_at = now - self._attempted_at, now
         self._failures += 1
         if held_s > _OUTAGE_S / 2:  # no node holds a request this long during an outage
@@ -91,3 +101,13 @@ class Retries:
         if self.timeout_s and not self._is_wait:
             self.timeout_s = min(self.timeout_s, left_s)
         return pause_s if left_s > 0 else None
+
+    def _take_reconnect(self, response: WholeResponse | StreamFailure, now: float) -> bool:
+        """Uses up one reconnection, if any is left and the connection has failed immediately."""
+        if not isinstance(response, StreamFailure) or response.kind in ("timeout", "broken"):
+            return False
+        if now - self._attempted_at >= _IMMEDIATE_S or self._reconnects == _RECONNECTS_MAX:
+            return False
+        self._attempted_at = now
+        self._reconnects += 1
+        return True

@@ -172,9 +172,34 @@ def test_health_checks_continue_during_a_reported_outage(scripted):
     assert scripted((10, CUT_OFF), (1, LOST), (0, RESULT), checks=checks).sync.call(count) == [7]
 
 
-def test_slow_failures_of_a_send_get_three_attempts(scripted):
+@pytest.mark.parametrize("failure", [page(504), REFUSED, LOST])
+def test_slow_failures_of_a_send_get_three_attempts(scripted, failure):
     with pytest.raises(Unreachable):
-        scripted(*[(3, page(504))] * 3, (0, RESULT)).sync.send(count)
+        scripted(*[(3, failure)] * 3, (0, RESULT)).sync.send(count)
+
+
+@every_wait
+@pytest.mark.parametrize("failure", [REFUSED, LOST, StreamFailure("refused", "closed")])
+def test_wait_survives_a_balancer_that_keeps_choosing_a_dead_node(scripted, failure, wait):
+    misses = [(0.1, failure)] * 11
+    client = scripted(*misses, (10, LOST), *misses, (0, RESULT), checks=[*misses, (0, HEALTHY)])
+    assert wait(client.sync) == [7]
+    assert len({*client.requests}) == 1
+
+
+@pytest.mark.parametrize("failure", [REFUSED, LOST])
+def test_server_that_is_down_is_reported_within_a_second(scripted, failure):
+    client = scripted((0.01, failure))
+    with pytest.raises(Unreachable):
+        client.sync.send(count)
+    assert client.seconds < 1
+
+
+def test_cancellation_reconnects_only_if_it_was_not_sent(scripted):
+    client = scripted(*[(0, REFUSED)] * 5, (0, LOST), (0, RESULT))
+    with pytest.raises(Unreachable):
+        client.sync.invocation(count, "inv_1").cancel()
+    assert len(client.requests) == 6
 
 
 @pytest.mark.parametrize("later", [(10, CUT_OFF), (0, REFUSED), (0, page(503))])
