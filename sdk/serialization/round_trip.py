@@ -130,6 +130,10 @@ def check_same(
         raise Unreadable(str(failure), content) from failure
     check_names(content)
     for lost in find_differences(value, found):
+        if isinstance(lost.was, Iterator) and isinstance(lost.now, list):
+            # pydantic accepts an iterator for a list, but an earlier attempt has exhausted it.
+            location = lost.location or "the value"
+            raise ValueError(f"{location} is an iterator, which can be read only once: use a list")
         if has_both(lost):
             raise Ambiguous(f"{lost}, because both types are declared", content)
         if lost.is_declared or lost.is_sequence:

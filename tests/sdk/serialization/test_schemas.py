@@ -226,6 +226,32 @@ def test_items_that_pydantic_reads_once_are_kept() -> None:
     assert codec.decode(content).parts == [{"calls": [1, 2]}]
 
 
+class Line(BaseModel):
+    count: int = 1
+
+
+@dataclass
+class Basket:
+    lines: list[Line]
+
+
+@pytest.mark.parametrize(
+    ("hint", "wrap"),
+    [
+        (list[Line], lambda lines: lines),
+        (Iterable[Line], lambda lines: lines),
+        (list[Line] | None, lambda lines: lines),
+        (dict[str, list[Line]], lambda lines: {"a": lines}),
+        (Basket, Basket),
+    ],
+)
+def test_iterator_is_refused_instead_of_being_stored_empty(hint, wrap):
+    codec, lines = codec_for(hint), [Line(), Line(count=2)]
+    assert codec.record(wrap(lines))[1] == wrap(lines)
+    with pytest.raises(ValueError, match="is an iterator"):
+        codec.record(wrap(line for line in lines))
+
+
 def test_default_that_json_lacks_gives_no_warning() -> None:
     made = make_dataclass("Made", [("path", Path), ("mark", bytes, b"\xff")])
     schema = codec_for(made).schema()
