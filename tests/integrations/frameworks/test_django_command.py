@@ -39,6 +39,17 @@ def test_pythonpath_adds_to_the_project(run, tmp_path, tmp_path_factory):
     assert environment["PYTHONPATH"].split(os.pathsep)[:2] == [str(tmp_path), project]
 
 
+@pytest.mark.parametrize("folder", ["current", "release"])
+def test_workers_find_the_project_where_manage_py_was_started(run, tmp_path, monkeypatch, folder):
+    release, project = tmp_path / "release", tmp_path / folder
+    (release / "apps").mkdir(parents=True)
+    (tmp_path / "current").symlink_to(release)
+    monkeypatch.setattr(sys, "argv", [str(project / "manage.py")])
+    sys.path[:0] = [str(release / "apps"), str(release)]  # Python resolves the link
+    _, environment = run()
+    assert environment["PYTHONPATH"].split(os.pathsep)[:2] == [str(project / "apps"), str(project)]
+
+
 def test_system_checks_report_a_missing_certificate(run, tmp_path):
     backend = {**settings.TASKS["default"], "OPTIONS": {"certificate_file": tmp_path / "own.pem"}}
     with (

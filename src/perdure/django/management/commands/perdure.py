@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 from django.conf import settings
@@ -140,8 +141,19 @@ def _project_paths() -> list[str]:
     These come from ``--pythonpath``, the project's directory and ``PYTHONPATH``.
     """
     standard = os.path.dirname(os.__file__)
-    paths = takewhile(lambda path: path != standard, sys.path)
-    return [*dict.fromkeys(path for path in map(os.path.abspath, paths) if os.path.exists(path))]
+    paths = map(_restore_symlinks, takewhile(lambda path: path != standard, sys.path))
+    return [*dict.fromkeys(filter(os.path.exists, paths))]
+
+
+def _restore_symlinks(entry: str) -> str:
+    """Makes a ``sys.path`` entry absolute, using the path by which ``manage.py`` was started.
+
+    Python resolves symlinks in a script's directory. Workers would therefore keep loading the old
+    release after a deploy has switched a link such as ``/srv/current``.
+    """
+    path, project = Path(os.path.abspath(entry)), Path(os.path.abspath(sys.argv[0])).parent
+    target = project.resolve()
+    return str(project / path.relative_to(target) if path.is_relative_to(target) else path)
 
 
 def _select_queues(queues: str, command: str) -> str:
