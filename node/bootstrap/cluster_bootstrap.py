@@ -385,7 +385,8 @@ class ClusterBootstrap:
                 raise DataDirectoryForeign(
                     f"{address} is a metadata member of another cluster, or this node has lost "
                     f"the storage of its own metadata member ({rejected.message}): correct "
-                    "cluster.members, or restore this node's data directory"
+                    "cluster.members, or restore this node's data directory. To restore the whole "
+                    "cluster from a backup, start every node with an empty data directory"
                 ) from rejected
             except PerdureError as failure:
                 waiting.report(address, str(failure))
