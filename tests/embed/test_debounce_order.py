@@ -70,11 +70,12 @@ def test_indirect_call_to_itself_is_reported_as_a_deadlock(durable: Durable) -> 
 
 def test_scheduled_run_waits_too(durable: Durable) -> None:
     schedules = durable.client.schedules
-    schedules.create("often", 25, reindex, "a", "planned")
     durable.start(reindex, "a", "manual")
-    durable.advance(seconds=59)
+    # Intervals are aligned to the clock, so the first run may be due immediately.
+    schedules.create("often", 25, reindex, "a", "planned")
+    durable.advance(seconds=40)
     assert events == ["begin manual"]
-    durable.advance(seconds=95)
+    durable.advance(seconds=110)
     assert events[1:] == ["end manual", "begin planned", "end planned", "begin planned"]
     schedules.delete("often")
 

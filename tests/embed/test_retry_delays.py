@@ -96,9 +96,9 @@ def test_early_attempt_of_the_invocation_keeps_the_delays(
         durable.advance(seconds=100)
         assert is_backing_off(sessions[-1])
         durable.loop.call_soon(sessions[-1].retry_now)  # as a new leader would
-    durable.advance(seconds=299)
+    durable.advance(seconds=280)  # real time passes too
     assert attempts == {delay: [1] for delay in delays}
-    durable.advance(seconds=2)
+    durable.advance(seconds=21)
     assert attempts == {delay: [1, 2] if delay == 600 else [1] for delay in delays}
 
 
