@@ -39,6 +39,7 @@ class _Servers(ClusterServers):
         settings = {
             "PERDURE_SNAPSHOTS__DESTINATION": (folder / "snapshots").as_uri(),
             "PERDURE_SNAPSHOTS__INTERVAL": "never",
+            "PERDURE_SNAPSHOTS__LOG_INTERVAL": "never",
             "PERDURE_WORKER__PARTITION_COUNT": str(self.partition_count),
         }
         self.all_nodes = [ClusterNode(folder, n, at, members, settings) for n, at in bases.items()]
