@@ -106,9 +106,11 @@ def test_unknown_keys_cause_one_fetch_in_half_a_minute() -> None:
 def test_large_bodies_of_strangers_are_not_kept() -> None:
     async def work() -> None:
         clock = Clock()
-        async with guarded(clock) as (_, server, port):
+        async with guarded(clock) as (issuers, server, port):
+            await until(has_tried(issuers))
+            clock.added_ms = ISSUER_RETRY_MS
             body = b"x" * (HELD_BODY_BYTES_MAX + 1)
-            response = await call(port, server.token(groups="shop"), body)
+            response = await call(port, server.token(add_key(server), groups="shop"), body)
             assert response.startswith(b"HTTP/1.1 503")
 
     run(work)
