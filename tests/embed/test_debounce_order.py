@@ -70,12 +70,13 @@ def test_indirect_call_to_itself_is_reported_as_a_deadlock(durable: Durable) -> 
 
 def test_scheduled_run_waits_too(durable: Durable) -> None:
     schedules = durable.client.schedules
+    started = durable.now
     durable.start(reindex, "a", "manual")
     # Intervals are aligned to the clock, so the first run may be due immediately.
     schedules.create("often", 25, reindex, "a", "planned")
-    durable.advance(seconds=40)
+    durable.advance(seconds=59 - (durable.now - started).total_seconds())
     assert events == ["begin manual"]
-    durable.advance(seconds=110)
+    durable.advance(seconds=95)
     assert events[1:] == ["end manual", "begin planned", "end planned", "begin planned"]
     schedules.delete("often")
 

@@ -91,14 +91,19 @@ def any_service(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
 def test_early_attempt_of_the_invocation_keeps_the_delays(
     durable: Durable, sessions: list[InvocationSession], delays: list[int]
 ) -> None:
+    # The clock also runs in real time, so measure from either side of the first attempts.
+    before = durable.now
     durable.client.send(call_all, delays)
+    durable.advance(seconds=0)
+    assert attempts == {delay: [1] for delay in delays}
+    after = durable.now
     for _ in range(3):
         durable.advance(seconds=100)
         assert is_backing_off(sessions[-1])
         durable.loop.call_soon(sessions[-1].retry_now)  # as a new leader would
-    durable.advance(seconds=280)  # real time passes too
+    durable.advance(seconds=599 - (durable.now - before).total_seconds())
     assert attempts == {delay: [1] for delay in delays}
-    durable.advance(seconds=21)
+    durable.advance(seconds=601 - (durable.now - after).total_seconds())
     assert attempts == {delay: [1, 2] if delay == 600 else [1] for delay in delays}
 
 
