@@ -1,10 +1,11 @@
 """Runs the examples of the how-to guides in docs/python, and checks the documented behaviour."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from contextvars import copy_context
-from datetime import datetime, timedelta
+from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
 
@@ -67,12 +68,15 @@ async def buy(item: str, card: str) -> str:
 def test_steps_retry_with_the_documented_backoff(durable: Durable, open_guide: Open) -> None:
     guide = open_guide("retries.md")
     guide.add_steps("charge")
-    checkout, times = guide.add_checkout(), list[datetime]()
+    checkout, times = guide.add_checkout(), []
     durable.serve(guide.shop)
-    durable.stub(guide.charge, lambda *_: times.append(durable.now), lost=9)
+    durable.stub(guide.charge, lambda *_: times.append((durable.now, time.monotonic())), lost=9)
     assert durable.run(checkout).has_ended
-    delays = [(later - earlier).total_seconds() for earlier, later in pairwise(times)]
-    assert delays == pytest.approx([0.5, 1, 2, 4, 8, 16, 32, 60, 60], abs=0.2)
+    delays = [0.5, 1, 2, 4, 8, 16, 32, 60, 60]
+    for delay, ((start, real_start), (end, real_end)) in zip(delays, pairwise(times), strict=True):
+        # The virtual clock also counts the real time that an attempt takes.
+        lateness = (end - start).total_seconds() - delay
+        assert -0.2 < lateness < 0.2 + real_end - real_start
 
 
 @pytest.mark.parametrize(
