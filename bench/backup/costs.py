@@ -23,7 +23,7 @@ def measure_requests(run: Run) -> Iterator[Row]:
         node.load(2, _CLIENTS)  # lets the housekeeping after the first set finish
         methods.clear()
         elapsed = node.load(seconds, _CLIENTS).seconds
-        yield _request_row("busy", Counter(methods), elapsed, rate_max=2.5)
+        yield _request_row("busy", Counter(methods), elapsed, rate_max=3.5)  # 1 PUT, 2 GETs
         node.wait_backed_up()
         methods.clear()
         time.sleep(seconds)
