@@ -12,6 +12,8 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 Duration = float | timedelta
 """A number of seconds, or a ``timedelta``."""
+ExceptionTypes = type[BaseException] | tuple[type[BaseException], ...]
+"""An exception class or a tuple of them, as in an ``except`` clause."""
 
 
 def to_seconds(name: str, duration: object) -> float:

@@ -6,7 +6,7 @@ import msgspec
 
 from perdure.sdk.errors import PauseForPeople, RetryLater
 from perdure.sdk.mistakes import issue_warning
-from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
+from perdure.sdk.options import Duration, ExceptionTypes, check_duration, to_exceptions, to_seconds
 
 TRIES_OF_MISTAKES = 3
 """The number of attempts after which an error not listed in ``Retry.on`` pauses the invocation.
@@ -46,7 +46,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
             to 0 for steps and 0.3 for handlers.
     """
 
-    on: type[BaseException] | tuple[type[BaseException], ...] = ()
+    on: ExceptionTypes = ()
     tries: int | None = None
     first: Duration = 0.5
     factor: float = 2.0

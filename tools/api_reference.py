@@ -28,7 +28,8 @@ This page documents every public name in perdure's Python SDK. For an introducti
 
 Import names from `perdure`, unless their section specifies another module. Most classes that are
 shown without a signature are returned by other functions, and the `Options` classes are lists of
-keyword arguments. A `Duration` is a number of seconds or a `timedelta`.
+keyword arguments. A `Duration` is a number of seconds or a `timedelta`, and `ExceptionTypes` is an
+exception class or a tuple of them.
 """
 # Each section has an introduction and its entries. A dotted name is relative to `perdure`.
 _SECTIONS = {

@@ -37,7 +37,7 @@ from perdure.sdk.api.states import StateField, States, StatesOfStep
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.mistakes import issue_warning, warn_of_mistake
-from perdure.sdk.options import Duration, make_options, to_exceptions
+from perdure.sdk.options import Duration, ExceptionTypes, make_options, to_exceptions
 from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
 from perdure.sdk.runtime.causes import find_result, without_results
@@ -106,7 +106,7 @@ class Handler(Generic[P, R]):
         service: "ServiceLike",
         name: str | None,
         kind: str | None,
-        final: type[Exception] | tuple[type[Exception], ...],
+        final: ExceptionTypes,
         options: HandlerOptions,
         has_self: bool = False,
     ) -> None:
@@ -380,7 +380,7 @@ class Service:
     def handler(self, function: Callable[P, R], /) -> Handler[P, R]: ...
     @overload
     def handler(
-        self, *, name: str | None = None, final: tuple[type[Exception], ...] = (), **options: Any
+        self, *, name: str | None = None, final: ExceptionTypes = (), **options: Any
     ) -> _ServiceDecorator: ...
     def handler(self, function: Any = None, /, **options: Any) -> Any:  # type: ignore[misc]
         """Decorator that adds a function to this service as a durable handler.
@@ -602,7 +602,7 @@ def handler(
     *,
     shared: bool = False,
     name: str | None = None,
-    final: tuple[type[Exception], ...] = (),
+    final: ExceptionTypes = (),
     **options: Any,
 ) -> _MethodDecorator: ...
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:

@@ -31,7 +31,7 @@ from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.mistakes import issue_warning
-from perdure.sdk.options import Duration, make_options, to_seconds
+from perdure.sdk.options import Duration, ExceptionTypes, make_options, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
@@ -218,7 +218,7 @@ def handler(
     *,
     shared: bool = False,
     name: str | None = None,
-    final: tuple[type[Exception], ...] = (),
+    final: ExceptionTypes = (),
     **options: Any,
 ) -> _MethodDecorator: ...
 def handler(function: Any = None, /, *, shared: bool = False, **options: Any) -> Any:
@@ -254,7 +254,7 @@ class Service(AsyncService):
     def handler(self, function: Callable[P, R], /) -> SyncHandler[P, R]: ...
     @overload
     def handler(
-        self, *, name: str | None = None, final: tuple[type[Exception], ...] = (), **options: Any
+        self, *, name: str | None = None, final: ExceptionTypes = (), **options: Any
     ) -> _HandlerDecorator: ...
     def handler(self, function: Any = None, /, **options: Any) -> Any:  # type: ignore[misc]
         """Decorator that adds a synchronous handler to this service.

@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Literal, TypedDict
 import msgspec
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
-from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
+from perdure.sdk.options import Duration, ExceptionTypes, check_duration, to_exceptions, to_seconds
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
 
 
@@ -50,7 +50,7 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str | None = None
     retry: Retry = UNTIL_IT_WORKS
-    final: type[BaseException] | tuple[type[BaseException], ...] = ()
+    final: ExceptionTypes = ()
     timeout: Duration | None = None
     stall_timeout: Duration | None = None
     stop_grace: Duration = STOP_GRACE_MS / 1000
@@ -92,7 +92,7 @@ class OnceKeywords(TypedDict, total=False):
 
     name: str | None
     retry: Retry
-    final: tuple[type[BaseException], ...]
+    final: ExceptionTypes
     timeout: Duration | None
     stall_timeout: Duration | None
     stop_grace: Duration
