@@ -576,7 +576,7 @@ class Client:
                 response = self._explain(response)
             elif may_have_arrived:
                 if method != "GET" or wait_s is None:
-                    check_conclusive(response)
+                    check_conclusive(response, is_wait)
                 if is_wait and method == "POST" and (run := find_own_run(headers, response)):
                     method, path, body = "GET", f"/restate/invocation/{run}/attach", b""
                     headers = [each for each in headers if not each[0].startswith(b"content-")]

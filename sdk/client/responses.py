@@ -57,7 +57,7 @@ def is_answer(check: WholeResponse | StreamFailure, failure: WholeResponse | Str
     return check.status < 500 and check.status != 408 and not is_same
 
 
-def check_conclusive(response: WholeResponse) -> None:
+def check_conclusive(response: WholeResponse, is_wait: bool) -> None:
     """Raises ``Unreachable`` if a retry was rejected before its idempotency key was checked.
 
     An earlier attempt may have been accepted, so the caller mustn't conclude that it wasn't.
@@ -65,7 +65,9 @@ def check_conclusive(response: WholeResponse) -> None:
     if response.status not in _INCONCLUSIVE:
         return
     source = find_source(dict(response.headers), response.body)
-    if source == "ingress" or (source == "proxy" and response.status != 429):  # 429 is retried
+    # For a wait, ``Retries`` decides about every status that may be a proxy's timeout.
+    is_retried = response.status in ((404, 429, 501) if is_wait else (429,))
+    if source == "ingress" or (source == "proxy" and not is_retried):
         reason = _parse_failure(response.status, response.body).message
         raise Unreachable(f"the request may have arrived, but its retry was rejected: {reason}")
 

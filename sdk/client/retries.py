@@ -1,9 +1,9 @@
 """Decides how long a client keeps retrying one request.
 
 A request normally gets three attempts, so that a server that is down is reported promptly. There
-are two exceptions. A wait that a proxy has ended is resumed any number of times, provided that the
-server answers a health check. And once a node has reported that it is cut off, the limit is a
-deadline, because a load balancer may refuse connections until the cluster has recovered.
+are two exceptions. A wait that may have hit a proxy's timeout is resumed any number of times,
+provided that the server answers a health check. And once a node has reported that it is cut off,
+the limit is a deadline, because a load balancer may refuse connections until the cluster recovers.
 
 The first few connections that fail immediately don't count as attempts. A load balancer keeps
 choosing a dead node until its next probe, and only a new connection can reach another one.
@@ -24,6 +24,11 @@ _FIRST_SHARE = 1 / 3
 _OUTAGE_S = _TRIES * ROUTE_TIMEOUT_MS / 1000
 # A failure that comes sooner than this isn't a timeout.
 _IMMEDIATE_S = 0.25
+# How proxies report a read timeout, or a node that has restarted. 524 is Cloudflare's.
+_TIMEOUT_STATUSES = (408, 502, 503, 504, 524)
+# Until then, any other status is a refusal of the request, which a health check can't detect. After
+# that, it may be a custom error page for a timeout.
+_REFUSAL_S_MAX = 5.0
 # The minimum time for which health checks may time out, so that a wait outlasts a failover.
 _SILENCE_S_MIN = ROUTE_TIMEOUT_MS / 1000
 
@@ -50,11 +55,14 @@ class Retries:
 
         A proxy reports a slow handler and a server that is down in the same way.
         """
-        if not self._is_wait or now - self._attempted_at < _IMMEDIATE_S:
+        held_s = now - self._attempted_at
+        if not self._is_wait or held_s < _IMMEDIATE_S:
             return False
         if isinstance(response, StreamFailure):  # a TCP proxy can only close the connection
             return response.kind == "lost"
-        return find_source(dict(response.headers), response.body) == "proxy"
+        if find_source(dict(response.headers), response.body) != "proxy":
+            return False
+        return response.status in _TIMEOUT_STATUSES or held_s >= _REFUSAL_S_MAX
 
     def start_checks(self, now: float) -> None:
         """Gives the health checks their own attempts and their own time limit."""

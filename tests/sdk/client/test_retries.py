@@ -2,74 +2,26 @@
 
 import asyncio
 from contextlib import ExitStack
-from types import SimpleNamespace
 
 import pytest
+from tests.sdk.client.scripted_client import HEALTHY, LOST, REFUSED, RESULT, count, every_wait, page
+from tests.sdk.client.scripted_client import scripted as scripted
 
-from perdure import Client, Service, SyncClient, TerminalError, Unreachable, Workflow, handler
+from perdure import TerminalError, Unreachable, Workflow, handler
 from perdure.proto.error_source import CUT_OFF_HEADER
-from perdure.sdk.client import async_client
 from perdure.sdk.client.loop_pools import LoopPools
-from perdure.sdk.client.sync_client import InlineRunner
-from perdure.web.buffered_response import WholeResponse, timed_out
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.client_limits import CONNECTIONS_PER_ORIGIN_MAX
 from perdure.web.request_stream import StreamFailure
 
-shop = Service("Shop", elsewhere=True)
 ID = (b"x-restate-id", b"inv_1")
 INGRESS = (b"x-restate-error-source", b"ingress")
 CUT_OFF = WholeResponse(503, [INGRESS, ID, CUT_OFF_HEADER], b"")
-RESULT = WholeResponse(200, [(b"stream-next-offset", b"1"), (b"stream-closed", b"true")], b"[7]")
-HEALTHY = WholeResponse(200, [], b'{"services": []}')
-LOST = StreamFailure("lost", "closed")
-REFUSED = StreamFailure("connect", "connection refused")
-
-
-@shop.handler
-async def count() -> list[int]: ...
 
 
 class Count(Workflow):
     @handler
     async def run(self) -> list[int]: ...
-
-
-class ScriptedClient(Client):
-    """Gets each response after its delay in seconds, and the last one repeatedly."""
-
-    def __init__(self, script, checks):
-        super().__init__()
-        self.checks = [*checks]
-        self.script, self.seconds, self.requests = [*script], 0, []
-        self.sync = SyncClient(client=self, runner=InlineRunner())
-
-    async def _exchange(self, method, target, headers, body, timeout_s):
-        script = self.checks if target == "/restate/health" else self.script
-        if script is self.script:
-            self.requests.append((target, dict(headers).get(b"idempotency-key")))
-        delay, response = script.pop(0) if len(script) > 1 else script[0]
-        if timeout_s is not None and timeout_s < delay:
-            delay, response = timeout_s, timed_out(timeout_s)
-        self.seconds += delay
-        return response
-
-    async def _pause(self, seconds):
-        self.seconds += seconds
-
-
-@pytest.fixture
-def scripted(monkeypatch):
-    def connect(*script, checks=((0, HEALTHY),)):
-        client = ScriptedClient(script, checks)
-        clock = SimpleNamespace(monotonic=lambda: client.seconds, now_ms=lambda: 0)
-        monkeypatch.setattr(async_client, "SystemClock", lambda: clock)
-        return client
-
-    return connect
-
-
-def page(status, body=b"<h1>Error</h1>"):
-    return WholeResponse(status, [], body)
 
 
 @pytest.mark.parametrize("status", [408, 429, 500, 520, 524])
@@ -125,20 +77,12 @@ def test_server_error_is_final(scripted, response):
         scripted((0, response), (0, RESULT)).sync.call(count)
 
 
-every_wait = pytest.mark.parametrize(
-    "wait",
-    [
-        lambda client: client.call(count),
-        lambda client: client.invocation(count, "inv_1").result(),
-        lambda client: [*client.invocation(count, "inv_1").stream()],
-    ],
-)
-
-
 @every_wait
-@pytest.mark.parametrize("failure", [page(504), page(502), page(302), LOST])
-def test_wait_survives_any_number_of_read_timeouts(scripted, failure, wait):
-    client = scripted(*[(10, failure), (0, REFUSED), *[(1, failure)] * 3] * 50, (1, RESULT))
+@pytest.mark.parametrize(
+    ("failure", "delay"), [(page(504), 1), (page(502), 1), (page(302), 5), (LOST, 1)]
+)
+def test_wait_survives_any_number_of_read_timeouts(scripted, failure, delay, wait):
+    client = scripted(*[(10, failure), (0, REFUSED), *[(delay, failure)] * 3] * 50, (1, RESULT))
     assert wait(client.sync) == [7]
     assert len({*client.requests}) == 1
 
