@@ -31,6 +31,7 @@ _UNATTENDED = (
     program.with_equal_timers,
     program.with_reserved_step_name,
     program.cancelled_explicitly,
+    program.with_refused_input,
 )
 _OBJECT_HANDLERS = {"rerun": program.Cart.order, "key_prefix": program.Flight.assign}
 

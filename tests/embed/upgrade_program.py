@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from uuid import uuid4
 
 from perdure import (
+    Gather,
     Object,
     Saga,
     Service,
@@ -227,6 +228,21 @@ async def cancelled_explicitly() -> None:
     await is_compensating.wait()
     _on_timeout(task)
     await asyncio.gather(task, return_exceptions=True)
+
+
+@trips.handler(gather=Gather(count=2, within="1h"))
+async def weigh(kilos: list[int]) -> None:
+    await perform("weigh")
+
+
+@trips.handler
+async def with_refused_input() -> str:
+    try:
+        await weigh.send(["heavy"])
+    except TerminalError as error:
+        await wait_for_upgrade()
+        return str(error)
+    return "sent"
 
 
 class Flight(Object, elsewhere=True, lazy_state=True):

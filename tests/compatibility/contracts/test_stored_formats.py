@@ -110,12 +110,15 @@ def test_claim_of_a_chain_keeps_its_released_name_and_fields(tmp_path: Path) -> 
     )
 
 
-@pytest.mark.parametrize("release", ["0.8.0", "0.9.0"])
+@pytest.mark.parametrize(
+    ("release", "part"),
+    [("0.8.0", "chain"), ("0.9.0", "chain"), ("0.10.0", "chain"), ("0.10.0", "cluster-chain")],
+)
 def test_increments_are_read_and_written_in_the_released_format(
-    tmp_path: Path, release: str
+    tmp_path: Path, release: str, part: str
 ) -> None:
-    extract(_UPGRADE_DATA / f"{release}.tar.xz", tmp_path, "chain")
-    folder = tmp_path / "chain"
+    extract(_UPGRADE_DATA / f"{release}.tar.xz", tmp_path, part)
+    folder = tmp_path / part
     fingerprint = read_owner(DirectoryStore(folder)).fingerprint
     increments = []
     for path in folder.glob("log/*/*"):

@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import time
 
 from tests.support.child_process import ROOT
 from tests.support.polling import DEADLINE_SECONDS, until
@@ -105,3 +106,15 @@ async def resolve_all(run: CrashRun) -> None:
     for line in lines:
         path = f"/restate/awakeables/{line.value}/resolve"
         await post_json(run.server.ingress_port, path, awakeable_value(*line.operation_id), {})
+
+
+async def wait_backed_up(admin_port: int) -> None:
+    """Waits until a node reports that everything up to now can be restored."""
+    began = time.monotonic()
+
+    async def is_backed_up() -> bool:
+        waited_ms = (time.monotonic() - began) * 1000
+        status = (await request(admin_port, "GET", "/perdure/snapshots")).json()
+        return status["backup_lag_ms"] < waited_ms
+
+    await until(is_backed_up)

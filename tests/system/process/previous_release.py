@@ -9,7 +9,12 @@ from tests.support.child_process import ROOT
 
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 
-RELEASE_COMMITS = {"0.7.0": "1c571c35", "0.8.0": "be3cb65b", "0.9.0": "fed519ca"}
+RELEASE_COMMITS = {
+    "0.7.0": "1c571c35",
+    "0.8.0": "be3cb65b",
+    "0.9.0": "fed519ca",
+    "0.10.0": "b65174ce9",
+}
 PREVIOUS_RELEASE = list(RELEASE_COMMITS)[-1]
 CURRENT = (sys.executable, "-m", "perdure")
 

@@ -9,13 +9,17 @@ partitions must be neither lost nor repeated.
 import asyncio
 import json
 import shutil
-import time
 from pathlib import Path
 
 import pytest
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 from tests.support.polling import until
-from tests.system.process.backups import check_kept, create_cluster_snapshots, perdure
+from tests.system.process.backups import (
+    check_kept,
+    create_cluster_snapshots,
+    perdure,
+    wait_backed_up,
+)
 from tests.system.process.calls import request
 from tests.system.process.cluster import PARTITIONS, ClusterRun, ClusterServers
 from tests.system.process.driver import RunOptions, Submission
@@ -31,18 +35,6 @@ async def create_snapshots(run: ClusterRun) -> str:
     document = await create_cluster_snapshots(run.cluster.nodes[1].admin_port)
     assert [row["partition"] for row in document["partitions"]] == list(range(PARTITIONS))
     return str(document["name"])
-
-
-async def wait_backed_up(admin_port: int) -> None:
-    """Waits until a node reports that everything up to now can be restored."""
-    began = time.monotonic()
-
-    async def is_backed_up() -> bool:
-        waited_ms = (time.monotonic() - began) * 1000
-        status = (await request(admin_port, "GET", "/perdure/snapshots")).json()
-        return status["backup_lag_ms"] < waited_ms
-
-    await until(is_backed_up)
 
 
 async def run_and_kill(run: ClusterRun) -> tuple[str, list[Submission], dict[str, object]]:

@@ -27,6 +27,7 @@ _NEWEST = max(ARCHIVES, key=_RELEASES.get)
 
 def _kinds(archive: Path) -> list[str]:
     chain = ["chain"] if _RELEASES[archive] >= [0, 8] else []
+    chain += ["cluster-chain"] if _RELEASES[archive] >= [0, 10] else []
     return ["node", "cluster", "sets", *chain, *(["split"] if archive == _NEWEST else [])]
 
 
@@ -47,7 +48,7 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
     with tarfile.open(archive) as found:
         found.extraction_filter = getattr(tarfile, "data_filter", None)  # not in Debian's 3.11
         found.extractall(tmp_path / "old")
-    bucket = tmp_path / "old" / ("chain" if kind == "chain" else "sets")
+    bucket = tmp_path / "old" / (kind if kind.endswith("chain") else "sets")
     flags = ("--set", f"snapshots.destination=file://{bucket}", "--set", "retry.interval-max=1s")
     server = ServerProcess(tmp_path, flags=flags)
     server.base_dir.mkdir()
@@ -55,7 +56,7 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
         old, bucket = bucket, tmp_path / "split"
         where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
         perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
-    if kind in ("sets", "chain", "split"):  # the restored node takes over the old destination
+    if kind not in ("node", "cluster"):  # the restored node takes over the old destination
         folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
         perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags[:2])
         # Such sets don't say which ports were open, so both are closed.

@@ -3,7 +3,8 @@
 ``SERVER_PATH`` names the ``src`` of the checkout that is to fill them. OUT then holds ``node``: the
 directory of a node that was killed with invocations in every state; ``sets``: its snapshots;
 ``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
-one of a cluster. The test passes five minutes later, when the longest timer is due.
+one of a cluster; ``cluster-chain``: the continuous backup of three nodes with the same invocations
+(from release 0.10.0 on). The test passes five minutes later, when the longest timer is due.
 """
 
 import asyncio
@@ -19,7 +20,9 @@ from tests.support.child_process import ROOT, ManagedProcess, clean_environment,
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.server_process import ServerProcess
+from tests.system.process.backups import wait_backed_up
 from tests.system.process.calls import post_json, request
+from tests.system.process.cluster import ClusterServers
 
 # As long as a directory is to be of use: results must not expire.
 RETENTION = "36500d"
@@ -80,15 +83,6 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     await _wait(admin, "Bank/audit", "paused")
 
 
-async def _wait_for_backup(port: int) -> bool:
-    """Waits until continuous backup has caught up. Returns False if the release doesn't have it."""
-    status = await until(
-        lambda: request(port, "GET", "/perdure/snapshots"),
-        lambda response: not response.json().get("backup_lag_ms"),
-    )
-    return "backup_lag_ms" in status.json()
-
-
 async def _wait(port: int, target: str, status: str) -> None:
     await until(lambda: statuses(port), lambda seen: seen.get(target) == status)
 
@@ -112,10 +106,10 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         services.start()
         server.start()
         await server.wait_healthy()
-        await _wait_for_backup(server.admin_port)  # so that all invocations are in increments
+        await wait_backed_up(server.admin_port)  # so that all invocations are in increments
         await fill(server, services)
-        if await _wait_for_backup(server.admin_port):
-            shutil.copytree(folder / "bucket", folder / "chain")
+        await wait_backed_up(server.admin_port)
+        shutil.copytree(folder / "bucket", folder / "chain")
         assert (await post_json(server.admin_port, "/perdure/snapshots", {})).status == 200
         server.kill()
         shutil.copytree(server.data, folder / "node", ignore=_SOCKETS)
@@ -135,6 +129,25 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         shutil.copytree(server.data, folder / "cluster", ignore=_SOCKETS)
     finally:
         server.close()
+        services.close()
+
+
+async def _record_cluster_chain(folder: Path, environment: dict[str, str]) -> None:
+    cluster = ClusterServers(folder, environment)
+    for node in cluster.nodes:
+        node.command += server_flags(folder / "cluster-chain")
+    first, services = cluster.nodes[0], UpgradeServices(folder)
+    try:
+        services.start()
+        cluster.start()
+        await cluster.wait_healthy()
+        await wait_backed_up(first.admin_port)  # so that all invocations are in increments
+        await fill(first, services)
+        await asyncio.gather(*(wait_backed_up(node.admin_port) for node in cluster.nodes))
+        for node in cluster.nodes:
+            node.kill()
+    finally:
+        cluster.close()
         services.close()
 
 
@@ -159,11 +172,11 @@ def main() -> None:
         if path := os.environ.get("SERVER_PATH"):
             environment["PYTHONPATH"] = path
         asyncio.run(_record(folder, environment))
+        asyncio.run(_record_cluster_chain(folder, environment))
         with tarfile.open(sys.argv[1], "w:xz") as archive:
-            for part, at in (("node", "node"), ("cluster", "cluster"), ("bucket", "sets")):
-                archive.add(folder / part, at)
-            if (folder / "chain").exists():
-                archive.add(folder / "chain", "chain")
+            archive.add(folder / "bucket", "sets")
+            for part in ("node", "cluster", "chain", "cluster-chain"):
+                archive.add(folder / part, part)
 
 
 if __name__ == "__main__":
