@@ -47,7 +47,8 @@ class StepRequests:
         idle = [
             step
             for step in self._steps.values()
-            if step is not None and (step.has_begun_in_thread or not step._should_stop)
+            if step is not None
+            and (step.has_begun_in_thread or step.is_waiting_for_jobs or not step._should_stop)
         ]
         idle += filter(None, idle_stubs)
         return any(each._attempt not in idle for each in [*executing])

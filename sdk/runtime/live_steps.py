@@ -23,6 +23,7 @@ from perdure.proto.step_reports import (
     TimedReport,
 )
 from perdure.sdk.errors import Failure
+from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.slots import Limit
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class LiveStep(Protocol):
         """Holds the step back if it is still queued, because its handler has been paused."""
         ...
 
-    def cancel(self) -> None: ...
+    def cancel(self, *, is_killed: bool = False) -> None: ...
 
     def when_ended(self, callback: Callable[[], None]) -> None: ...
 
@@ -97,6 +98,8 @@ class Attempt(Protocol):
 
     The ``HandlerAttempt`` class implements this protocol.
     """
+
+    cancellation: Cancellation
 
     @property
     def can_be_recalled(self) -> bool: ...
@@ -191,7 +194,7 @@ class LiveSteps:
         ``done`` is called once the steps have ended or been abandoned.
         """
         for step in [*self.steps.values(), *self.unattended]:
-            step.cancel()
+            step.cancel(is_killed=True)
         if self.attempt is not None:
             self.attempt.stop()
         if self.stopping:
@@ -263,7 +266,7 @@ class KeptResult:
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))
 
-    def cancel(self) -> None:
+    def cancel(self, *, is_killed: bool = False) -> None:
         self._live.remove(self)
 
     withdraw = leave_queue = cancel

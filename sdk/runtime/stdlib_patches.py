@@ -10,7 +10,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache, wraps
 from typing import Any
 
@@ -24,6 +24,8 @@ thread_observers: list[Callable[[Any], None]] = []
 """Called with each thread that is about to start, in the thread that starts it."""
 job_wrappers: list[Callable[[Job], Job]] = []
 """Called with each ``ThreadPoolExecutor`` job, in the submitting thread. Returns what to run."""
+job_observers: list[Callable[[Future[Any]], None]] = []
+"""Called with the future of each such job, in the submitting thread."""
 
 _installed = set[Callable[[], None]]()
 _installing = threading.Lock()
@@ -129,7 +131,10 @@ def _patch_submit() -> None:
         if type(pool).__module__ != "concurrent.futures.interpreter":  # that pool pickles its jobs
             for wrap in job_wrappers:
                 job = wrap(job)
-        return submit(pool, job, *args, **kwargs)
+        future = submit(pool, job, *args, **kwargs)
+        for observe in job_observers:
+            observe(future)
+        return future
 
     setattr(ThreadPoolExecutor, "submit", submit_wrapped)  # noqa: B010
 

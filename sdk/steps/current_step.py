@@ -16,6 +16,7 @@ from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.stdlib_patches import install_patches
 from perdure.sdk.serialization.untyped import encode_message
+from perdure.sdk.steps.pool_jobs import PoolJobs
 
 lock = threading.Lock()
 """Prevents cancellation from racing with a step that is starting, going to sleep or committing.
@@ -47,6 +48,7 @@ class CurrentStep:
     _key = ""
     _last_progress: bytes | None = None
     _wake: threading.Event | None = None
+    _jobs: PoolJobs | None = None  # only tracked in the process that runs the handler
 
     @property
     def is_cancelled(self) -> bool:
@@ -121,6 +123,11 @@ class CurrentStep:
         interrupted. Returns False if a timeout or cancellation has already overruled the outcome.
         """
         return not self._should_stop
+
+    @property
+    def _must_wait_for_jobs(self) -> bool:
+        """Whether the step is stopping, and later work has to wait for its thread pool jobs."""
+        return False
 
     def _cancel(self) -> None:
         self._should_stop = True

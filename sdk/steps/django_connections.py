@@ -11,6 +11,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.steps.current_step import running_step
 
 
 def is_django_used() -> bool:
@@ -67,4 +68,10 @@ async def run_like_request(work: Coroutine[Any, Any, Any]) -> Any:
             return await work
         finally:
             if context in SyncToAsync.context_to_thread_executor:  # the thread was started
-                await sync_to_async(close_connections)()
+                if (step := running_step.get()) is not None and step._must_wait_for_jobs:
+                    # Waiting here for a busy thread would get the step abandoned.
+                    thread = SyncToAsync.context_to_thread_executor.pop(context)
+                    thread.submit(close_connections)
+                    thread.shutdown(wait=False)
+                else:
+                    await sync_to_async(close_connections)()

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.executor import PoolExecutor
@@ -19,6 +20,7 @@ from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
 from perdure.sdk.steps.current_step import CurrentStep, lock, settled_results
 from perdure.sdk.steps.django_connections import close_connections
+from perdure.sdk.steps.pool_jobs import PoolJobs
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
@@ -53,6 +55,11 @@ class Execution(Protocol):
     @property
     def stop_grace_s(self) -> float: ...
 
+    @property
+    def waits_for_jobs(self) -> bool:
+        """Whether a stopped attempt lasts until its thread pool jobs have ended."""
+        ...
+
     def on_progress(self, content: bytes) -> None:
         """Receives each serialized progress value from the step. May be called from any thread."""
         ...
@@ -80,6 +87,7 @@ class StepAttempt(CurrentStep):
     # Class-level defaults, which most attempts never change.
     is_committing = False
     may_have_succeeded = False  # the function has returned, or its process hasn't said otherwise
+    is_waiting_for_jobs = False  # the function has stopped, but its thread pool jobs haven't
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     on_close: "Callable[[StepAttempt], None] | None" = None
     on_thread: Callable[[], None] | None = None  # called once the function has got a thread
@@ -90,6 +98,7 @@ class StepAttempt(CurrentStep):
     _timers: tuple[asyncio.TimerHandle, ...] = ()
     _limits: tuple[Duration | None, Duration | None] | None = None
     _progress_at = 0.0
+    _stopped_at = inf  # when the function was first asked to stop
     _is_over = False
     _is_in_process = False
     _is_unwanted = False  # cancelled or killed, as opposed to merely late
@@ -98,12 +107,14 @@ class StepAttempt(CurrentStep):
     _is_abandoned = False
     _is_interrupted = False  # ended by a shutdown or simulated crash, without waiting
     _loop: asyncio.AbstractEventLoop
+    _jobs: PoolJobs
 
     def __init__(self, execution: Execution, attempt: int, *, is_repeatable: bool) -> None:
         self._execution = execution
         self._last_progress = execution.progress
         self.attempt = attempt
         self._is_repeatable = is_repeatable
+        self._jobs = PoolJobs()
 
     @property
     def handler_attempt(self) -> "HandlerAttempt":
@@ -222,6 +233,9 @@ class StepAttempt(CurrentStep):
         """
         outcome = self._outcome
         self._is_unwanted |= not isinstance(error, TimeoutError)
+        if self.is_waiting_for_jobs:
+            return True
+        self._stopped_at = min(self._stopped_at, self.handler_attempt.clock.monotonic())
         if outcome is None or outcome.done():
             self._cancel()
             self._error = error
@@ -242,6 +256,17 @@ class StepAttempt(CurrentStep):
         margin_s = STEP_PROCESS_EXIT_MS / 1000 if self._is_in_process else 0
         self._call_later(self.stop_grace_s + margin_s, self._abandon)
         return True
+
+    async def wait_for_jobs(self) -> None:
+        """Waits for a stopped function's thread pool jobs, for the rest of ``stop_grace``."""
+        self.is_waiting_for_jobs = True
+        elapsed_s = self.handler_attempt.clock.monotonic() - self._stopped_at
+        await self._jobs.wait(self.stop_grace_s - elapsed_s)
+
+    @property
+    def _must_wait_for_jobs(self) -> bool:
+        is_stopping = self._error is not None and not (self.is_left_running or self._is_over)
+        return is_stopping and self._execution.waits_for_jobs
 
     def withdraw(self) -> None:
         """Cancels a function that is still waiting for a thread.

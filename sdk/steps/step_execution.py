@@ -70,6 +70,7 @@ from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_call import Runner, StepCall, StepResult
 
 if TYPE_CHECKING:
+    from perdure.sdk.runtime.sagas.scopes import Scope
     from perdure.sdk.steps.start_guard import StartGuard
 
 _ABANDONED = (
@@ -98,9 +99,12 @@ class StepExecution:
     digest = announcement = b""  # as recorded; see ``work_digests.py``
     _failure_at_ms = 0
     _is_cancelled = False
+    _is_cancelled_with_jobs = False  # see ``waits_for_jobs``
     _has_left_queue = False
     _is_progress_due = False
     _attempt: StepAttempt | None = None
+    _block: "Scope | None" = None  # of the outermost saga that owns the call
+    _grace_timer: asyncio.TimerHandle | None = None  # abandons a function in the step's own task
     _live: LiveSteps | None = None
     _record: transactions.Record | None = None  # for the latest attempt of a `once` step
     _may_have_run = False  # true if an earlier attempt may have run this `once` step
@@ -134,6 +138,9 @@ class StepExecution:
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
         self._early: Callable[[], Any] | None = None  # reproduces the outcome of an inline call
+        self._earlier_cancels = handler_attempt.cancellation.seen
+        if (sagas := handler_attempt.loop.sagas) is not None:
+            self._block = sagas.find_outermost_block()
         if step.is_once and guard is None:  # it starts only after its announcement is recorded
             self._may_have_run = handler_attempt.journal.has_completion(self.completion - 1)
         live = handler_attempt.steps.live
@@ -189,6 +196,15 @@ class StepExecution:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 
     @property
+    def waits_for_jobs(self) -> bool:
+        return self._is_cancelled_with_jobs if self._is_cancelled else self._is_in_saga
+
+    @property
+    def _is_in_saga(self) -> bool:
+        # A block closes when the handler's attempt ends, but the next attempt opens it again.
+        return self._block is not None and (self._block.is_open or self._handler_attempt.is_over)
+
+    @property
     def _time_left_s(self) -> float:
         return ((self._give_up_at_ms or inf) - self._handler_attempt.clock.now_ms()) / 1000
 
@@ -212,7 +228,7 @@ class StepExecution:
         if earlier is not None and (earlier.is_running or earlier.outcome is not None):
             if earlier.outcome is None:
                 earlier.failed_attempts = self.failed_attempts
-                cast("StepExecution", earlier)._adopt(handler_attempt)
+                cast("StepExecution", earlier)._adopt(handler_attempt, self._block)
             else:
                 loop = asyncio.get_running_loop()
                 loop.call_soon(self._send, earlier.outcome)
@@ -260,21 +276,24 @@ class StepExecution:
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._handler_attempt.reporter.on_failed_attempts(self, self._number)
 
-    def _adopt(self, handler_attempt: HandlerAttempt) -> None:
+    def _adopt(self, handler_attempt: HandlerAttempt, block: "Scope | None") -> None:
         """Attaches this running step to a later attempt of its invocation."""
-        self._handler_attempt = handler_attempt
+        self._handler_attempt, self._block = handler_attempt, block
         self._pieces.streams = handler_attempt.steps.streams
         if self.progress is not None:
             handler_attempt.reporter.on_progress(self, self.progress)
 
-    def cancel(self) -> None:
+    def cancel(self, *, is_killed: bool = False) -> None:
         """Asks the step's function to stop.
 
         The step is listed in ``LiveSteps.stopping`` until the function has ended or been abandoned.
+        In a saga's block, or if the invocation is cancelled or killed, the step also stays there
+        while it waits for its thread pool jobs.
         """
         live, task = self._live, self._task
         assert live is not None, "only live steps are cancelled"
         if task is not None and not task.done() and not self._is_cancelled:
+            self._is_cancelled_with_jobs = is_killed or self._is_in_saga or self._has_cancel(live)
             self._is_cancelled = True
             live.stopping.append(self)
             if getattr(asyncio._get_running_loop(), "is_paused", False):  # in a handler's thread
@@ -282,6 +301,13 @@ class StepExecution:
             else:
                 self._interrupt(live, task)
         live.remove(self)
+
+    def _has_cancel(self, live: LiveSteps) -> bool:
+        """Returns whether the invocation has been cancelled since the handler called the step."""
+        if live.attempt is None:
+            return False
+        cancellation = live.attempt.cancellation  # that attempt may not have adopted the step yet
+        return cancellation.is_delivered and cancellation.seen > self._earlier_cancels
 
     def withdraw(self) -> None:
         assert self._live is not None and self._attempt is not None, "it is queued"
@@ -322,6 +348,7 @@ class StepExecution:
             task.cancel()
             timer = task.get_loop().call_later(self.stop_grace_s, self._give_up_waiting, live, task)
             task.add_done_callback(lambda _: timer.cancel())
+            self._grace_timer = timer
 
     def _on_stopped(self, live: LiveSteps, task: "asyncio.Task[None]") -> None:
         if task.cancelled():
@@ -677,7 +704,11 @@ class StepExecution:
             early, self._early = self._early, None
             if early is None:
                 self._handler_attempt.steps.hooks.on_attempt(self._start.name, self.name)
-            return await run_attempt(self.call, attempt, early)
+            try:
+                return await run_attempt(self.call, attempt, early)
+            finally:
+                if attempt._jobs:
+                    await self._wait_for_jobs(attempt)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             if self._has_left_queue and not self._is_cancelled and task and not task.uncancel():
@@ -691,6 +722,13 @@ class StepExecution:
             running.set_executing(self, False)
             if slots is not None:
                 slots.release(in_thread, turn)
+
+    async def _wait_for_jobs(self, attempt: StepAttempt) -> None:
+        # A coroutine that is being closed can't wait.
+        if attempt._must_wait_for_jobs and not isinstance(sys.exception(), GeneratorExit):
+            if self._grace_timer is not None:
+                self._grace_timer.cancel()  # the function has ended, so there is nothing to abandon
+            await attempt.wait_for_jobs()
 
     @property
     def _can_be_held(self) -> bool:

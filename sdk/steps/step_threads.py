@@ -3,18 +3,23 @@
 A ``ThreadPoolExecutor`` job inherits the context of the submitting step. Other threads may serve
 several steps through a queue, so they inherit nothing. We only record which step started each
 thread. Threads that work for a handler are recorded too, for ``unrecorded_steps``.
+
+Each attempt also tracks its unfinished jobs, in ``ThreadPoolExecutor`` and in anyio's pool.
 """
 
+from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextvars import ContextVar
 from functools import cache, partial
-from typing import Any
+from queue import Queue
+from typing import Any, cast
 from weakref import ref
 
 from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
-from perdure.sdk.runtime.stdlib_patches import Job, job_wrappers, thread_observers
+from perdure.sdk.runtime.stdlib_patches import Job, job_observers, job_wrappers, thread_observers
 from perdure.sdk.runtime.stream_address import step_pieces
 from perdure.sdk.steps.current_step import find_starter, running_step, stand_in, starters
 from perdure.sdk.steps.unrecorded_steps import delegations, find_delegation, run_delegated
@@ -40,7 +45,8 @@ _OUTLIVED = (
 def track_threads() -> None:
     """Starts linking threads to steps. This takes effect once ``install_patches`` has run."""
     job_wrappers.append(_wrap_job)
-    thread_observers.append(_note_starter)
+    job_observers.append(_track_job)
+    thread_observers.extend((_note_starter, _watch_anyio_thread))
 
 
 def _wrap_job(job: Job) -> Job:
@@ -48,6 +54,32 @@ def _wrap_job(job: Job) -> Job:
         return partial(_run_with, [each.get() for each in _INHERITED], job)
     delegation = find_delegation()
     return job if delegation is None else partial(run_delegated, delegation, job)
+
+
+def _track_job(job: Future[Any]) -> None:
+    if (step := running_step.get()) is not None and step._jobs is not None:
+        step._jobs.track(job)
+
+
+def _watch_anyio_thread(thread: Any) -> None:
+    """Tracks the jobs of an anyio worker thread, which receives them through its own queue."""
+    queue = getattr(thread, "queue", None) if type(thread).__module__.startswith("anyio.") else None
+    if not isinstance(queue, Queue):
+        return
+    jobs, reference = deque[Future[None]](), ref(queue)  # a strong one would form a cycle
+
+    def put_nowait(item: object) -> None:
+        if item is not None:  # None tells the thread to exit
+            jobs.append(job := Future())
+            _track_job(job)
+        Queue.put_nowait(cast("Queue[object]", reference()), item)
+
+    def task_done() -> None:
+        Queue.task_done(cast("Queue[object]", reference()))
+        if jobs:
+            jobs.popleft().set_result(None)
+
+    vars(queue).update(put_nowait=put_nowait, task_done=task_done)
 
 
 def _note_starter(thread: Any) -> None:

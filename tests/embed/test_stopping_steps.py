@@ -126,7 +126,7 @@ def test_thread_that_outlives_its_async_step_logs_a_warning(
         started.set()
         release.wait(_WAIT_S)
 
-    @step
+    @step(stop_grace=0.05)
     async def charge() -> None:
         await asyncio.to_thread(started.clear)
         await asyncio.to_thread(block)

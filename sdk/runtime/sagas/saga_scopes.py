@@ -89,6 +89,16 @@ class SagaScopes:
         self._blocks.pop(block, None)
         self.tree.close(block)
 
+    def find_outermost_block(self) -> Scope | None:
+        """Returns the outermost block that owns what the running code starts, if there is one.
+
+        A saga's compensations don't count as part of its own block.
+        """
+        scopes = [*self.tree.innermost(self._attempt.loop.running_task).lineage()]
+        ended = [self._cleanups[each].block for each in scopes if each in self._cleanups]
+        blocks = (each for each in reversed(scopes) if each in self._blocks and each not in ended)
+        return next(blocks, None)
+
     def needs_stop(self, block: Scope) -> bool:
         """Returns whether a saga has to await ``stop`` before it compensates."""
         return bool(block.work or has_pending_cancel(block.task)) and self.applies()

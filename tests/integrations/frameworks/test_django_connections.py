@@ -1,13 +1,16 @@
 """Steps treat Django's database connections as requests do."""
 
 import asyncio
+import threading
 
 import pytest
 from asgiref.sync import sync_to_async
 from django.db import connection, connections, transaction
+from tests.support.polling import wait_for
 
-from perdure import Service, step
+from perdure import Service, TerminalError, step
 from perdure.core.executor import PoolExecutor, run_in_executor
+from perdure.embed.engine import Embedded
 from perdure.sdk.steps.django_connections import close_connections
 
 service = Service("DjangoConnections", elsewhere=True)
@@ -37,6 +40,36 @@ async def run(name: str) -> None:
 def test_step_closes_its_connection(durable, name):
     assert durable.run(run, name).result is None
     assert used.pop().connection is None
+
+
+@pytest.mark.slow
+def test_slow_query_does_not_get_its_cancelled_step_abandoned(caplog):
+    reports = Service("DjangoReports", elsewhere=True)
+    started, released = threading.Event(), threading.Event()
+
+    def query_slowly() -> None:
+        query()
+        started.set()
+        released.wait(60)
+
+    @step(stop_grace=0.5)
+    async def count() -> None:
+        await sync_to_async(query_slowly)()
+
+    @reports.handler
+    async def report() -> None:
+        await count()
+
+    with Embedded(None, reports) as engine:
+        invocation = engine.send(report)
+        assert started.wait(60)
+        invocation.cancel()
+        with pytest.raises(TerminalError, match="cancel"):
+            invocation.result()
+        released.set()
+        wrapper = used.pop()
+        wait_for(lambda: wrapper.connection is None)
+    assert "abandoned" not in caplog.text
 
 
 def test_thread_recovers_from_a_transaction_that_was_left_open():

@@ -1,6 +1,7 @@
 """Steps go on when the connection breaks, and the next attempt takes them over."""
 
 import asyncio
+import threading
 from typing import Any
 
 import pytest
@@ -124,3 +125,45 @@ def test_step_that_outlives_its_handler_can_be_stopped_until_it_ends(is_killed: 
 
     asyncio.run(run())
     assert finished == ([] if is_killed else [True])
+
+
+def test_cancellation_waits_for_the_job_of_a_step_that_is_not_yet_adopted() -> None:
+    began, has_stopped, may_end = threading.Event(), asyncio.Event(), threading.Event()
+
+    def block() -> None:
+        began.set()
+        may_end.wait(60)
+
+    @step(stop_grace=600)
+    async def charge() -> None:
+        try:
+            await asyncio.to_thread(block)
+        finally:
+            has_stopped.set()
+
+    @Service("Payments", elsewhere=True).handler
+    async def main() -> None:
+        await charge()
+
+    async def run() -> None:
+        registry = dict[Any, Any]()
+        first, second = (
+            create_attempt(main.run, 7, Sink(), SystemClock(), live_steps=registry) for _ in "12"
+        )
+        start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
+        entries = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
+        cancel = wire.number(2, 1) + wire.data(4, b"")
+        loop = asyncio.get_running_loop()
+        loop.call_soon(first.feed, entries)
+        await until(began.is_set)
+        loop.call_soon(first.on_connection_lost)
+        loop.call_soon(second.feed, entries + encode_frame(MessageType.SIGNAL_NOTIFICATION, cancel))
+        await has_stopped.wait()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        is_waiting = not second.is_closed
+        may_end.set()
+        assert is_waiting
+        await until(lambda: second.is_closed and not registry)
+
+    asyncio.run(run())
