@@ -70,7 +70,7 @@ def _watch_anyio_thread(thread: Any) -> None:
 
     def put_nowait(item: object) -> None:
         if item is not None:  # None tells the thread to exit
-            jobs.append(job := Future())
+            jobs.append(job := Future[None]())
             _track_job(job)
         Queue.put_nowait(cast("Queue[object]", reference()), item)
 
