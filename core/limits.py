@@ -169,6 +169,10 @@ POOL_RATE_PERIOD_MS_MAX = 86_400_000
 POOL_HOLD_MS_MAX = 3_600_000  # a wrong Retry-After header must not stop a pool for days
 # A pool with this weight gets that many consecutive starts while its siblings wait.
 POOL_WEIGHT_MAX = 100
+# A new invocation starts late if it has waited longer than this for a worker after its pools
+# admitted it. Late starts may also run this far ahead of a rate limit, so that a few slots that
+# become free together don't send a whole backlog back to the queue.
+LATE_START_MS = 500
 # Maximum number of queued invocations that one log record starts. Later records start the rest.
 POOL_STARTS_PER_RECORD_MAX = 1_000
 # Maximum number of pools that one log record processes.

@@ -20,6 +20,7 @@ from perdure.engine.commands.actions import (
     MessageApplied,
     Outcome,
     PermitGranted,
+    StartDecided,
 )
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
@@ -79,12 +80,14 @@ from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseStat
 from perdure.engine.commands.pool_commands import (
     AcquirePermit,
     AcquireSlot,
+    ChargeStart,
     ForgetMembers,
     GrantPermit,
     HoldPool,
     RefreshPools,
     ReleaseSlot,
     SlotDecision,
+    StartDecision,
 )
 from perdure.engine.commands.stream_commands import (
     CreateStream,
@@ -109,7 +112,7 @@ from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
 from perdure.engine.invocations.unstarted_promises import purge_promises
 from perdure.engine.invocations.workflow_state import complete_for_operator
-from perdure.engine.pools import shared_pools, step_retries, ticket_renewal
+from perdure.engine.pools import late_starts, shared_pools, step_retries, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.streams import forks, streams
 from perdure.engine.tables.keys import outbox_key
@@ -316,6 +319,10 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             step_retries.queue_request(context, command)
         case GrantPermit():
             context.actions.append(PermitGranted(command.id, command.pool))
+        case ChargeStart():
+            late_starts.charge_start(context, command)
+        case StartDecision():
+            context.actions.append(StartDecided(command.id, command.pool, command.is_allowed))
         case ForgetMembers():
             ticket_renewal.forget_members(context, command)
         case RaiseApplyVersion():

@@ -76,6 +76,14 @@ class PermitGranted(msgspec.Struct, frozen=True):
     pool: str
 
 
+class StartDecided(msgspec.Struct, frozen=True):
+    """Tells the leader whether a pool's rate limit allows an invocation to start late."""
+
+    id: InvocationId
+    pool: str
+    is_allowed: bool
+
+
 class NotificationsAppended(msgspec.Struct, frozen=True):
     """Tells the leader to forward new completions or signals to the running attempt, if any."""
 
@@ -267,6 +275,7 @@ Action = (
     | SourcePartitionChanged
     | CallDecided
     | PermitGranted
+    | StartDecided
 )
 
 

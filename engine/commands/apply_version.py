@@ -22,6 +22,7 @@ VERSIONS = {
     8: "0.8.0",
     9: "0.9.0",
     10: "0.10.0",
+    11: "0.11.0",
 }
 """The first release that supports each version. A released version must never change."""
 
@@ -207,6 +208,9 @@ CHANGED_ARGUMENTS = 10
 """An invocation's row records that it was replayed with different arguments."""
 STEP_TIMEOUTS = 10
 """The report of a running step includes its timeout."""
+
+LATE_STARTS = 11
+"""A new invocation that has had to wait for a worker is checked against its rate limits again."""
 
 
 def version_of_release(release: str) -> int:

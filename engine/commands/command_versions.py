@@ -19,6 +19,7 @@ from perdure.engine.commands.apply_version import (
     FLOW_CONTROL,
     HOST_QUEUES,
     LABELS,
+    LATE_STARTS,
     LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
     ORDERED_DEBOUNCING,
@@ -65,10 +66,12 @@ from perdure.engine.commands.commands import (
 from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
 from perdure.engine.commands.pool_commands import (
     AcquirePermit,
+    ChargeStart,
     GrantPermit,
     HoldPool,
     PoolMessage,
     RefreshPools,
+    StartDecision,
 )
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
 from perdure.engine.tables.coalescing import CoalescingRow
@@ -93,6 +96,8 @@ _SINCE: dict[type[Command], int] = {
     HoldPool: POOL_HOLDS,
     AcquirePermit: RATE_LIMITED_RETRIES,
     GrantPermit: RATE_LIMITED_RETRIES,
+    ChargeStart: LATE_STARTS,
+    StartDecision: LATE_STARTS,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),
     ErasePool: COMPLETE_ERASURE,
     **dict.fromkeys(get_args(StreamCommand), STREAMS),

@@ -180,7 +180,7 @@ class AwaitHost(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
 
 
 class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Ends the session, and queues the invocation for the slots that it has released."""
+    """Ends the session, and queues the invocation in its pools again."""
 
     # The retry and failure counts carry over to the next session.
     retries: int
@@ -220,6 +220,12 @@ class NoteChangedArguments(msgspec.Struct, frozen=True, array_like=True, tag=25,
     location: str
 
 
+class RequestStart(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
+    """Asks ``pool`` whether an invocation that has had to wait for a worker may start now."""
+
+    pool: str
+
+
 Effect = (
     Append
     | CompleteRun
@@ -245,4 +251,5 @@ Effect = (
     | LeavePools
     | NoteWait
     | NoteChangedArguments
+    | RequestStart
 )

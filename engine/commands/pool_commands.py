@@ -107,6 +107,25 @@ class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False
     pool: str
 
 
+class ChargeStart(msgspec.Struct, frozen=True, array_like=True, tag=77, gc=False):
+    """Asks a pool to let an invocation start now, although it was admitted a while ago.
+
+    The request goes to the partition that stores the pool, which replies with a ``StartDecision``.
+    """
+
+    id: InvocationId
+    pool: str
+    admitted_at_ms: int
+
+
+class StartDecision(msgspec.Struct, frozen=True, array_like=True, tag=78, gc=False):
+    """A pool's reply to a ``ChargeStart`` request."""
+
+    id: InvocationId
+    pool: str
+    is_allowed: bool
+
+
 PoolMessage = (
     AcquireSlot
     | ReleaseSlot
@@ -115,4 +134,6 @@ PoolMessage = (
     | HoldPool
     | AcquirePermit
     | GrantPermit
+    | ChargeStart
+    | StartDecision
 )

@@ -41,6 +41,7 @@ from perdure.engine.commands.effects import (
     RejoinPools,
     ReportSteps,
     RequestPermit,
+    RequestStart,
     Requeue,
     SetLabels,
     Suspend,
@@ -67,6 +68,7 @@ from perdure.engine.invocations.pausing import set_paused
 from perdure.engine.invocations.pools import back_off, rejoin_pools
 from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of, guess_outcome
+from perdure.engine.pools.late_starts import request_start
 from perdure.engine.pools.shared_pools import request_hold
 from perdure.engine.pools.step_retries import request_permit
 from perdure.engine.tables.futures import Combinator, Future
@@ -142,10 +144,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 _step_aside(context, command.id, row, effect)
             case SetLabels():
                 row = _set_labels(context, command.id, row, effect)
-            case HoldBack():
-                request_hold(context, row.spec, effect)
-            case RequestPermit():
-                request_permit(context, command.id, row.spec, effect.pool)
+            case HoldBack() | RequestPermit() | RequestStart():
+                _ask_pool(context, command.id, row, effect)
             case NoteSaga() | NoteWait() | NoteChangedArguments():
                 _apply_note(context, command, row.spec, journal, effect)
             case Attempted():
@@ -156,6 +156,21 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _ask_pool(
+    context: ApplyContext,
+    target: InvocationId,
+    row: Invoked,
+    effect: HoldBack | RequestPermit | RequestStart,
+) -> None:
+    match effect:
+        case HoldBack():
+            request_hold(context, row.spec, effect)
+        case RequestPermit():
+            request_permit(context, target, row.spec, effect.pool)
+        case RequestStart():
+            request_start(context, target, row, effect.pool)
 
 
 def _apply_note(

@@ -15,10 +15,11 @@ from perdure.core.limits import (
 )
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import CheckBackOff, NotificationsAppended, StartAttempt
-from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX
+from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX, LATE_STARTS
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
 from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.pools.late_starts import is_unstarted
 from perdure.engine.pools.queue_choice import choose_queue
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.futures import Combinator, Future
@@ -316,6 +317,10 @@ def run_session(
     if row.spec.prefix is not None and row.spec.prefix.cleanups:
         _suspend_for_cleanup(context, target, row, before)
         return
+    if before is Status.QUEUED and context.store.apply_version >= LATE_STARTS and is_unstarted(row):
+        # Its pools have just admitted it again, so it is no longer late.
+        progress = msgspec.structs.replace(row.progress, started_at_ms=context.now_ms)
+        row = msgspec.structs.replace(row, progress=progress)
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
     context.actions.append(StartAttempt(target, row.session, counters))

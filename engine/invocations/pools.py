@@ -85,7 +85,7 @@ def back_off(
 def rejoin_pools(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, effect: RejoinPools
 ) -> None:
-    """Queues an invocation for the slots that it released to wait for its host or a resume.
+    """Queues an invocation again after it has waited for its host, a resume or a worker.
 
     This counts towards rate limits, or the whole backlog would start in a burst.
     """

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
-from perdure.core.limits import POOLS_PER_RECORD_MAX
+from perdure.core.limits import LATE_START_MS, POOLS_PER_RECORD_MAX
 from perdure.engine.commands.apply_version import FAIR_RETRIES, FLOW_CONTROL
-from perdure.engine.pools.rates import after_start, latest_arrival_us, next_start_ms
+from perdure.engine.pools.rates import after_start, is_forgotten, latest_arrival_us, next_start_ms
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import PRIORITY_DEFAULT, PRIORITY_LOWEST
 from perdure.engine.tables.keys import sequence_suffix
@@ -265,6 +265,33 @@ class PoolTree:
 
     # --- Rates ------------------------------------------------------------------------------------
 
+    def take_late_start(self, pools: tuple[bytes, ...], admitted_at_ms: int) -> bool:
+        """Charges an invocation that is starting late to the pools' rate limits, if they allow it.
+
+        Late starts go first, and later admissions make up for them. Otherwise, they would compete
+        with admissions that may never reach a worker either. They are limited among themselves.
+        """
+        store, now_ms = self._store, self._now_ms
+        limited = []
+        for pool in pools:
+            row, matched = store.pools.get(pool) or EMPTY, rule_of(store.ruleset, pool)
+            if row.held_until_ms:
+                return False
+            if matched is not None and matched[1].rate is not None:
+                if next_start_ms(row.late_arrival_us, matched[1]) > now_ms + LATE_START_MS:
+                    return False
+                limited.append((pool, matched[1]))
+        for pool, rule in limited:
+            row = store.pools.get(pool) or EMPTY
+            arrival_us, late_us = row.arrival_us, after_start(row.late_arrival_us, rule, now_ms)
+            if is_forgotten(admitted_at_ms, rule, now_ms):  # Otherwise, it would be charged twice.
+                arrival_us = after_start(arrival_us, rule, now_ms)
+            row = replace(row, arrival_us=max(arrival_us, late_us), late_arrival_us=late_us)
+            store.pools.put(pool, row)
+            self._rated[pool] = None
+            self.refresh(pool)
+        return True
+
     def hold(self, pool: bytes, duration_ms: int) -> None:
         """Puts a pool on hold, so that nothing starts there for ``duration_ms``.
 
@@ -314,7 +341,9 @@ class PoolTree:
         if row is not None and row.arrival_us:
             rule = matched[1] if matched is not None else _NO_RULE
             arrival_us = latest_arrival_us(row.arrival_us, rule, self._now_ms)
-            self._store.pools.put(pool, replace(row, arrival_us=arrival_us))
+            late_us = min(row.late_arrival_us, arrival_us)
+            row = replace(row, arrival_us=arrival_us, late_arrival_us=late_us)
+            self._store.pools.put(pool, row)
             self._rated[pool] = None
         self.refresh(pool)
         self.open[root_of(pool)] = None
@@ -334,7 +363,7 @@ class PoolTree:
             matched = rule_of(store.ruleset, pool)
             rule = matched[1] if matched is not None else _NO_RULE
             if row.arrival_us <= self._now_ms * 1000 or rule.rate is None:
-                row = replace(row, arrival_us=0)
+                row = replace(row, arrival_us=0, late_arrival_us=0)
             at_ms = row.held_until_ms
             if row.arrival_us and not at_ms:
                 at_ms = next_start_ms(row.arrival_us, rule)

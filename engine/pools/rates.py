@@ -19,6 +19,11 @@ def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
     return max(arrival_us, now_ms * 1000) + _interval_us(rule)
 
 
+def is_forgotten(started_at_ms: int, rule: Rule, now_ms: int) -> bool:
+    """Returns whether a start is too old to count against the rate limit any longer."""
+    return (now_ms - started_at_ms) * 1000 >= rule.burst * _interval_us(rule)
+
+
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
     """Caps ``arrival_us`` so that the next start is at most one interval away.
 

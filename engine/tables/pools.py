@@ -96,6 +96,8 @@ class Pool(msgspec.Struct, frozen=True, array_like=True):
     starts: int = 0
     # While this is nonzero, nothing starts. The wake-up timer resets it.
     held_until_ms: int = 0
+    # Like ``arrival_us``, but counts only late starts. late_arrival_us <= arrival_us.
+    late_arrival_us: int = 0
 
 
 class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -82,6 +82,7 @@ from perdure.node.invoker.session_states import (
     AwaitingHost,
     AwaitingLeadership,
     AwaitingLimiter,
+    AwaitingRate,
     AwaitingSlot,
     AwaitingWorker,
     BackingOff,
@@ -93,6 +94,7 @@ from perdure.node.invoker.session_states import (
     Wait,
 )
 from perdure.node.invoker.session_statistics import SessionStatistics, label_text, statistics_of
+from perdure.node.invoker.start_checks import StartCheck, find_pools_to_ask
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
 from perdure.node.invoker.unstarted import KnownStarts
@@ -183,6 +185,7 @@ class InvocationSession:
         self._loop = asyncio.get_running_loop()
         self._is_winding_down = False  # to be paused after the running attempt, without a delay
         self._is_resumed = False  # the running attempt has outlasted a pause of its handler
+        self._allowed_at_ms = 0  # when the rate limits last allowed a late start
         self._needs_memory = False  # a message has exceeded the receive budget
         self._is_waiting_for_fence = False  # sending is blocked until leadership is confirmed
 
@@ -344,8 +347,32 @@ class InvocationSession:
                 self.enter(AwaitingLimiter(limiter.enqueue(self.queue, start)))
                 return
             plan.route, plan.version = former
-        if self.placement.choose_worker(plan, limiter):
+        if not self.placement.choose_worker(plan, limiter):
+            return
+        if plan.row.spec.flow is None or not self._check_late_start(plan):
             self.open_attempt(plan)
+
+    def _check_late_start(self, plan: AttemptPlan) -> bool:
+        """Asks the invocation's pools again if it is starting late. Returns True in that case."""
+        if self.route is not None:  # This isn't the first attempt.
+            return False
+        store, now_ms = self.ports.store, self.ports.clock.now_ms()
+        if not (pools := find_pools_to_ask(store, plan.row, self._allowed_at_ms, now_ms)):
+            return False
+        check = StartCheck(self, pools, self.ports.limiters.of(plan.route), self._on_start_decided)
+        if plan.slots is not None:
+            check.hold_slot(plan.slots, plan.worker, self.handler)
+        self.enter(AwaitingRate(check))
+        check.ask()
+        return True
+
+    def _on_start_decided(self, is_allowed: bool) -> None:
+        if is_allowed:
+            self._allowed_at_ms = self.ports.clock.now_ms()
+            self.start(Admission.WORKER_SLOT)
+        else:
+            self.enter(Settling())
+            self.record_and_retry(RejoinPools(0, 0))
 
     def wait_for_worker(
         self,

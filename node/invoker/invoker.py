@@ -37,7 +37,7 @@ from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
 from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
 from perdure.node.invoker.queue_scan import QueueScan
 from perdure.node.invoker.retries import RetryState
-from perdure.node.invoker.session_states import Queued, Running
+from perdure.node.invoker.session_states import AwaitingRate, Queued, Running
 from perdure.node.invoker.session_statistics import (
     is_backing_off,
     is_failing,
@@ -382,6 +382,12 @@ class Invoker:
         session = self._sessions.get(invocation)
         if session is not None and isinstance(session.state, Running) and session.state.permits:
             session.state.permits.on_granted(pool)
+
+    def on_start_decided(self, invocation: InvocationId, pool: str, is_allowed: bool) -> None:
+        """Tells a session whether ``pool`` allows its late start, if it is still asking."""
+        session = self._sessions.get(invocation)
+        if session is not None and isinstance(session.state, AwaitingRate):
+            session.state.check.on_answer(pool, is_allowed)
 
     def read_waits(self, ids: Sequence[InvocationId]) -> Waits:
         """Returns what the given invocations of this partition are waiting for."""

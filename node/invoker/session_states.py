@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from perdure.node.invoker.attempt_protocol import Failed
     from perdure.node.invoker.attempt_stream import AttemptStream
     from perdure.node.invoker.retry_permits import RetryPermits
+    from perdure.node.invoker.start_checks import StartCheck
     from perdure.node.invoker.worker_slots import DeploymentSlots
 
 
@@ -88,6 +89,15 @@ class BackingOff(_Idle, frozen=True):
         self.timer.cancel()
 
 
+class AwaitingRate(_Idle, frozen=True):
+    """Waiting to learn whether the rate limits allow a late start. A worker's slot is held."""
+
+    check: "StartCheck"
+
+    def cancel(self) -> None:
+        self.check.close()
+
+
 class _InQueue(_Idle, frozen=True):
     """The base class for waits that are backed by a cancellable entry in some queue."""
 
@@ -133,6 +143,7 @@ class AwaitingExitStatus(_InQueue, frozen=True):
 
 Wait = (
     BackingOff
+    | AwaitingRate
     | AwaitingWorker
     | AwaitingHost
     | AwaitingLimiter

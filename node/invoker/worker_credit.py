@@ -21,6 +21,7 @@ class WorkerCredit:
         self.smallest_offer = 0  # Below this many attempts, every handler has a free slot.
         self._offers = set[int]()  # the distinct values of ``free``
         self.attempts: dict[object, str] = {}  # maps each attempt to its handler
+        self.held = set[object]()  # the attempts that the worker doesn't know about yet
         self._counts: dict[str, int] = {}  # attempts per handler
         self.requested_handlers: frozenset[str] | None = None  # while a request is open
         self.shared_count = 0  # how many handlers with steps the worker has been told about
@@ -34,6 +35,8 @@ class WorkerCredit:
         self._counts[handler] = self._counts.get(handler, 0) + 1
 
     def discard(self, attempt: object) -> None:
+        if self.held:
+            self.held.discard(attempt)
         if (handler := self.attempts.pop(attempt, None)) is not None:
             self._counts[handler] -= 1
             if not self._counts[handler]:

@@ -189,6 +189,12 @@ class DeploymentSlots:
             if len(credit.attempts) >= credit.smallest_offer:
                 self._maybe_full.add(credit)
 
+    def hold_slot(self, worker: str, holder: object, handler: str) -> None:
+        """Keeps a slot from this node's other attempts until ``on_end`` is called."""
+        if (credit := self.workers.get(worker)) is not None:
+            credit.held.add(holder)
+            self.on_start(worker, holder, handler)
+
     def on_end(self, worker: str, attempt: object) -> None:
         if (credit := self.workers.get(worker)) is not None and attempt in credit.attempts:
             credit.discard(attempt)
@@ -313,6 +319,8 @@ class DeploymentSlots:
         if not self._waiting:
             return
         for worker in examined:
+            if worker.held and not is_sweep:  # It would keep offering the slot that is being held.
+                continue
             # Replacing open requests for each new queue would cost one per handler and worker.
             if worker.requested_handlers is None or (is_sweep and worker.free is not None):
                 self._request_more(worker, usable, renews_unused=is_sweep and is_finished)
@@ -404,7 +412,7 @@ class DeploymentSlots:
     def _refresh(self, worker: WorkerCredit, handlers: frozenset[str]) -> None:
         worker.requested_handlers = handlers
         self._outdated.discard(worker)
-        work = self._read_response(worker, handlers, set(worker.attempts))
+        work = self._read_response(worker, handlers, worker.attempts.keys() - worker.held)
         self._tasks.start(work, name="workers.slots")
 
     async def _read_response(

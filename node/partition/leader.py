@@ -36,6 +36,7 @@ from perdure.engine.commands.actions import (
     SendMessage,
     SetTimer,
     StartAttempt,
+    StartDecided,
     WorkflowDropped,
 )
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
@@ -447,6 +448,8 @@ class Leader:
                     self.pool_scan.start()
                 case PermitGranted():
                     self.invoker.on_permit(action.id, action.pool)
+                case StartDecided():
+                    self.invoker.on_start_decided(action.id, action.pool, action.is_allowed)
                 case CallDecided():
                     self._undecided.decide(action.id, action.refusal)
                 case WorkflowDropped():

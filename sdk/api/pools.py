@@ -33,8 +33,7 @@ class Pool(msgspec.Struct, frozen=True):
             template, each of its values is limited separately.
         concurrency: The maximum number of concurrent invocations. Unlimited by default.
         rate: The maximum rate at which invocations start, such as ``"100/s"`` or ``"300/1m"``.
-            Unlimited by default. Invocations that then have to wait for a worker may run in a
-            burst, so set ``concurrency`` too.
+            Unlimited by default.
         burst: How many invocations may start at the same moment under ``rate``. By default, starts
             are evenly spaced.
         queue: The maximum number of waiting invocations. Beyond that, calls from clients are

@@ -55,6 +55,7 @@ _AS_WRITTEN = (
     "test_host_waits.py",
     "test_idempotent_signals.py",
     "test_incomplete_sagas.py",
+    "test_late_starts.py",
     "test_lifecycle.py",
     "test_ownership.py",
     "test_pool_fairness.py",

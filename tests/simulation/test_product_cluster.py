@@ -14,7 +14,7 @@ from tests.simulation.harness.product.effects.history import History
 from tests.simulation.harness.product.effects.world import Run, World
 
 from perdure import App, Pool, Service, TerminalError, step, streams
-from perdure.engine.commands.apply_version import APPLY_VERSION, SERVICE_PAUSES
+from perdure.engine.commands.apply_version import APPLY_VERSION
 
 pytestmark = [
     pytest.mark.slow,
@@ -171,9 +171,6 @@ def test_partitions_are_upgraded_with_work_in_flight() -> None:
         order = await backend.client().send(shop.buy, 1, 60)
         assert {store.apply_version for store in backend.stores()} == {APPLY_VERSION - 1}
         assert backend.upgraded_at is None
-        if SERVICE_PAUSES == APPLY_VERSION:
-            status, refusal = await backend.admin("POST", "/perdure/services/Shop/pause")
-            assert (status, "0.9.0" in refusal["message"]) == (501, True)
         await asyncio.sleep(50)
         assert {store.apply_version for store in backend.stores()} == {APPLY_VERSION}
         assert backend.upgraded_at is not None

@@ -29,6 +29,7 @@ from perdure.engine.commands.actions import (
     QueueChanged,
     SetTimer,
     StartAttempt,
+    StartDecided,
 )
 from perdure.engine.commands.commands import Command, Effects, FireTimers, Invoke
 from perdure.engine.invocations.notifications import input_entry
@@ -307,6 +308,8 @@ class DialogueHarness:
                 self.invoker.journal_grew(action.id, action.journal_length)
             case PermitGranted():
                 self.invoker.on_permit(action.id, action.pool)
+            case StartDecided():
+                self.invoker.on_start_decided(action.id, action.pool, action.is_allowed)
             case InvocationEnded():
                 result = action.result
                 text = (

@@ -1,5 +1,6 @@
 """The interface through which the player reaches the system under test."""
 
+import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextvars import ContextVar
@@ -65,6 +66,12 @@ class Backend(Protocol):
     def kill_workers(self) -> None:
         """Kills the current workers. A ``deploy`` of another version must follow."""
 
+    async def stop_workers(self, seconds: float) -> None:
+        """Stops the current workers gracefully, and starts them again after a while."""
+
+    async def occupy_workers(self, seconds: float) -> None:
+        """Keeps the current workers from offering any slots for a while."""
+
     async def add_worker(self, app: App) -> None:
         """Starts another worker for the current version. Only ``stop`` may follow."""
 
@@ -94,3 +101,15 @@ class Backend(Protocol):
 
 BackendFactory = Callable[[random.Random, int], Backend]
 """Creates a backend from a source of randomness and the default retention in seconds."""
+
+
+async def withhold_slots(apps: Sequence[App], seconds: float) -> None:
+    """Makes workers as busy as if long steps had taken all their slots."""
+    for app in apps:
+        app.slots.total.size = 0
+    await asyncio.sleep(seconds)
+    for app in apps:
+        app.slots.total.size = None
+        app.slots.hand_over()
+        if app.slots.on_release is not None:
+            app.context.copy().run(app.slots.on_release)

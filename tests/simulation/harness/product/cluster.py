@@ -19,7 +19,7 @@ from tests.simulation.harness.cluster.simulated_cluster import NoProgress, Simul
 from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 from tests.simulation.harness.environment.sockets import Sockets
 from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
-from tests.simulation.harness.product.backend import MISSING_HOST_TIMEOUT_MS
+from tests.simulation.harness.product.backend import MISSING_HOST_TIMEOUT_MS, withhold_slots
 from tests.simulation.harness.product.cluster_loop import ProductLoop
 from tests.simulation.harness.product.cluster_nodes import NodeProcess, ProductMachine
 from tests.simulation.harness.product.cluster_patches import simulated_environment
@@ -190,6 +190,19 @@ class Cluster:
             for worker in self._workers:
                 worker.kill()
         self._workers = []
+
+    async def stop_workers(self, seconds: float) -> None:
+        async with self._worker_lock:
+            for worker in self._workers:
+                worker.drain()
+            self._workers = []
+            await asyncio.sleep(seconds)
+            self._workers = [self._start_worker() for _ in range(self._worker_count)]
+            await self._until(self._are_workers_connected, "the new workers are connected")
+
+    async def occupy_workers(self, seconds: float) -> None:
+        async with self._worker_lock:
+            await withhold_slots([worker.app for worker in self._workers], seconds)
 
     async def add_worker(self, app: App) -> None:
         self._deployed = app, self._deployed[1]

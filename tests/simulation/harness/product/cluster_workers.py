@@ -52,7 +52,7 @@ class WorkerProcess:
     def _serve(self, app: App, program: Program) -> None:
         OWNER.set(self)
         # ``App.copy`` would keep the original's context, and its handlers would outlive a kill.
-        own_app = restarted(app)
+        own_app = self.app = restarted(app)
         self._endpoint = Endpoint(own_app, SimClock(self._loop))
         connector = _Connector(own_app, self._endpoint, program, f"http://{_HOST}", self._report)
         connector._id, connector._details = self.name, f"machine={HOST.get(self.name)}&pid=1"

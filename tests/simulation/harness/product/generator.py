@@ -135,7 +135,11 @@ class _Generator:
         actions, is_sync = self._system_actions(), self._dice.random() < _SYNC_SHARE
         stories = (*stories[:-2], self._vary(stories[-2]), stories[-1])
         setup = replace(setup, has_sync_handlers=is_sync)
-        return s.Scenario(stories, actions, setup, self._service_pauses())
+        pauses = self._service_pauses()
+        if self._maybe("metered"):
+            stories = (*stories[:-1], self._metered_backlog())
+            actions = (*self._outages(), *actions)
+        return s.Scenario(stories, actions, setup, pauses)
 
     # --- Choices ----------------------------------------------------------------------------------
 
@@ -364,6 +368,11 @@ class _Generator:
         dice.shuffle(body)
         return s.Story(s.Call(token(), "workflow", (*body, s.Gate(token()))), (s.Start(),))
 
+    def _metered_backlog(self) -> s.Story:
+        """Sends more calls than the rate limit lets start together."""
+        call = s.Call(self._token(), "metered", (s.Work(self._token()),))
+        return s.Story(call, (s.Start(self._dice.randint(7, 10), after=self._pause()),))
+
     def _pause(self) -> float:
         """Returns the time between two actions, which is often too short for anything to settle."""
         return round(self._dice.uniform(0, self._dice.choice((0.3, 3, 8))), 2)
@@ -433,6 +442,13 @@ class _Generator:
             )
             for _ in range(dice.choice((0, 0, 0, 0, 1, 2)))
         )
+
+    def _outages(self) -> list[s.Outage]:
+        dice = self._dice
+        return [
+            s.Outage(dice.choice((3, 20, 35)), dice.random() < 0.5, after=self._pause())
+            for _ in range(dice.randint(1, 2))
+        ]
 
     def _system_actions(self) -> tuple[s.Action, ...]:
         dice, actions = self._dice, list[s.Action]()

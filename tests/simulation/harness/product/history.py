@@ -21,7 +21,7 @@ class History:
     def __init__(self, scenario: s.Scenario, ledger: Ledger) -> None:
         self.setup, self.tree, self.ledger = scenario.setup, CallTree(scenario), ledger
         self.find, self.site_of, self.records = ledger.find, self.tree.site_of, ledger.at_end
-        self.has_faults = bool(self.find(Kind.DISRUPTING))
+        self.has_faults = bool(self.find(Kind.DISRUPTING, Kind.OUTAGE))
         self.has_ended = all(record.outcome for record in self.records.values())
         self.retried_at = min((event.at for event in self.find(Kind.RETRYING)), default=inf)
         self.steps = [step for step in ledger.executions if step.token != SCHEDULED_TOKEN]

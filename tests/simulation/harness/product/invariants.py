@@ -63,6 +63,11 @@ def _without_faults(history: History) -> bool:
     return not history.has_faults
 
 
+def _without_crashes(history: History) -> bool:
+    """Like ``_without_faults``, but workers may be stopped or busy for a long time."""
+    return not history.find(Kind.DISRUPTING)
+
+
 def _with_retry_times(history: History) -> bool:
     """A fault can lose a step's latest failure, and the previous apply version stores no delays."""
     return not (history.has_faults or history.find(Kind.UPGRADED))
@@ -1021,12 +1026,15 @@ def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
 
 @invariant(
     "A tenant's invocations start, and retry their steps, no faster than the rate limit of its "
-    "pool allows, even if you resume many at once.",
-    _without_faults,
+    "pool allows, even if you resume many at once. New calls that have had to wait for a worker "
+    "exceed it by at most one burst plus a second's worth of calls.",
+    _without_crashes,
 )
 def pools_limit_rates(history: History) -> Verdicts:
-    if history.find(Kind.DEPLOYING):  # a restart holds up invocations that were already admitted
+    lacks_workers = bool(history.find(Kind.DEPLOYING, Kind.OUTAGE))
+    if lacks_workers and history.find(Kind.UPGRADED):  # late starts need the new apply version
         return
+    burst = METERED_BURST * (2 if lacks_workers else 1)
     for story in history.tree.scenario.stories:
         sites = [
             site
@@ -1034,13 +1042,12 @@ def pools_limit_rates(history: History) -> Verdicts:
             if site.call.target == "metered" and not site.call.is_shared
         ]
         starts = _first_entries(history, *sites)
-        if history.find(Kind.UPGRADED):  # the previous apply version doesn't count a resume
-            sites = [site for site in sites if not history.requests(site, "pause", "resume")]
-        invocations = {event.invocation for event in _first_entries(history, *sites)}
-        retries = [each for each in history.find(Kind.RETRIED) if each.invocation in invocations]
-        starts = sorted([*starts, *retries], key=lambda event: event.at)
+        if not lacks_workers:  # Retries that have waited for a worker may start together.
+            ids = {event.invocation for event in starts}
+            retries = [each for each in history.find(Kind.RETRIED) if each.invocation in ids]
+            starts = sorted([*starts, *retries], key=lambda event: event.at)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):
-            allowed = METERED_BURST + (later.at - earlier.at + _SLACK_S) / METERED_INTERVAL_S
+            allowed = burst + (later.at - earlier.at + _SLACK_S) / METERED_INTERVAL_S
             yield last - first + 1 <= allowed, (earlier, later)
 
 

@@ -54,6 +54,7 @@ class Kind(StrEnum):
     BULK = auto()  # the verb (the token is that of the story's call)
     ERASING = auto()  # whether by key
     DEPLOYING = auto()
+    OUTAGE = auto()
     PAUSING_SERVICE = auto()  # the service or handler
     RESUMING_SERVICE = auto()
     DISRUPTING = auto()  # (also recorded afterwards, for faults that the backend has caused)

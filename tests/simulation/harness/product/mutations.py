@@ -38,7 +38,7 @@ from perdure.engine.tables.invocations import Lineage, Spec, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
-from perdure.node.invoker import step_owners
+from perdure.node.invoker import start_checks, step_owners
 from perdure.node.invoker.blocking_callers import BlockingCallers
 from perdure.node.invoker.gone_hosts import GoneHosts
 from perdure.node.invoker.invocation_session import InvocationSession
@@ -591,6 +591,18 @@ _DECLARATIONS = [
         "a retry that the server schedules takes a start",
         patch.object(invoker_retries, "_HANDLER_FAILURES", ()),
         _three_metered_calls(s.Work(2, is_flaky=True)),
+    ),
+    *(
+        Mutation(
+            "pools-limit-rates",
+            f"a call that has waited for a {'busy' if is_busy else 'stopped'} worker asks again",
+            patch.object(start_checks, "LATE_STARTS", float("inf")),
+            s.Scenario(
+                (s.Story(s.Call(1, "metered", (s.Work(2),)), (s.Start(copies=12, after=2),)),),
+                (s.Outage(50, is_busy),),
+            ),
+        )
+        for is_busy in (False, True)
     ),
     Mutation(
         "pools-limit-rates",

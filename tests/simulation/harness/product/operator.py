@@ -90,6 +90,12 @@ class Operator:
             match action:
                 case s.Deploy():
                     await self._deploy(action)
+                case s.Outage(seconds, is_busy):
+                    self.ledger.record(Kind.OUTAGE)
+                    interrupt = (
+                        self.backend.occupy_workers if is_busy else self.backend.stop_workers
+                    )
+                    await interrupt(seconds)
                 case s.Backfill(runs, is_forced):
                     period = {
                         "from": "2010-01-01T00:00:00Z",

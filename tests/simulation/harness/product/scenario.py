@@ -254,6 +254,13 @@ class Deploy(Action):
     keeps_version: bool = False  # the source is unchanged, as when options come from variables
 
 
+class Outage(Action):
+    """Stops the workers for ``seconds``, or leaves them running without a free slot."""
+
+    seconds: float = 30
+    is_busy: bool = False
+
+
 class Backfill(Action):
     """Backfills past runs of the program's schedule, and then repeats the request without force."""
 

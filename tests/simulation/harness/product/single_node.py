@@ -19,7 +19,7 @@ from tests.simulation.harness.environment.handler_threads import simulated_handl
 from tests.simulation.harness.environment.loop import OrderedLoop
 from tests.simulation.harness.environment.replay_slices import random_replay_slices
 from tests.simulation.harness.environment.sockets import Sockets
-from tests.simulation.harness.product.backend import HOST, MISSING_HOST_TIMEOUT_MS
+from tests.simulation.harness.product.backend import HOST, MISSING_HOST_TIMEOUT_MS, withhold_slots
 from tests.simulation.harness.product.manifests import cached_schemas, restarted
 
 from perdure import App, Client, PayloadCodec, Unreachable
@@ -230,6 +230,15 @@ class SingleNode:
     def kill_workers(self) -> None:
         self._workers[-1].exit()
         _kill_steps()
+
+    async def stop_workers(self, seconds: float) -> None:
+        old = self._workers[-1]
+        await old.drain()
+        await asyncio.sleep(seconds)
+        await self._start_worker(old.app.context.run(restarted, old.app), old.version)
+
+    async def occupy_workers(self, seconds: float) -> None:
+        await withhold_slots([self._workers[-1].app], seconds)
 
     async def add_worker(self, app: App) -> None:
         await self._start_worker(app, self._workers[-1].version)
