@@ -29,7 +29,8 @@ def load_app(program: str) -> App:
     """Imports a file (``shop.py``) or a module (``shop``), and returns an ``App`` of its services.
 
     Use ``shop:app`` to select a particular ``App``. This also installs a ``ProgramFinder`` import
-    hook, and adds the working directory to ``sys.path``.
+    hook, adds the working directory to ``sys.path``, and resolves the symlinks in its entries from
+    ``PYTHONPATH``.
 
     Raises:
         UnusableProgram: The file, module or App doesn't exist, declares no services, exits
@@ -40,7 +41,7 @@ def load_app(program: str) -> App:
     finder = ProgramFinder()
     finder.install()
     finder.add_folder(Path.cwd())
-    file = Path(path).resolve() if path.endswith(".py") else _find_hidden(path)
+    file = _pin_release(path)
     try:
         if file is None:
             module = _import_module(path)
@@ -92,6 +93,18 @@ def describe_failure(error: BaseException) -> str:
     lines = [line for line in found.stack if not line.filename.startswith((_OURS, _IMPORT, "<"))]
     found.stack = traceback.StackSummary.from_list(lines)
     return "".join(found.format()).rstrip()
+
+
+def _pin_release(path: str) -> Path | None:
+    """Resolves the symlinks that lead to a program, and returns its file unless it is a module.
+
+    A deploy may switch a link such as ``/srv/current`` long before it replaces this process. Late
+    imports and steps' processes must still load the release that the handlers came from. The
+    environment variable keeps the link, so that a new worker follows it.
+    """
+    entries = {*map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep))}
+    sys.path[:] = [os.path.realpath(each) if each in entries else each for each in sys.path]
+    return Path(path).resolve() if path.endswith(".py") else _find_hidden(path)
 
 
 def _check_not_patched(path: str) -> None:

@@ -1,5 +1,6 @@
 """Programs that commands load, wherever their files lie, and those that they can't load."""
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -97,6 +98,34 @@ def test_program_is_found(
     monkeypatch.chdir(tmp_path / folder)
     service = load_for_command(program).services["Shop"]
     assert len(service.handlers) == 1 + any("sell" in text for text in files.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "python_path"),
+    [("current/shop.py", "current/lib"), ("shop", f"current{os.pathsep}current/lib")],
+)
+def test_late_imports_stay_on_the_loaded_release(
+    tmp_path: Path, program: str, python_path: str
+) -> None:
+    for release in "old", "new":
+        (tmp_path / release / "lib").mkdir(parents=True)
+        (tmp_path / release / "shop.py").write_text(_SERVICE)
+        for module in "prices.py", "lib/taxes.py":
+            (tmp_path / release / module).write_text(f"print({release!r})")
+    (tmp_path / "current").symlink_to("old")
+    code = f"""
+import os, subprocess, sys
+from perdure.sdk.serving.program import load_app
+load_app({program!r})
+os.remove("current")
+os.symlink("new", "current")
+import prices, taxes
+subprocess.run([sys.executable, "-c", "import taxes"])
+"""
+    command, environment = [sys.executable, "-uPc", code], os.environ | {"PYTHONPATH": python_path}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.stdout.split() == ["old", "old", "new"], done.stderr
 
 
 @pytest.mark.slow
