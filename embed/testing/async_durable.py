@@ -20,6 +20,7 @@ from perdure.embed.testing.runs import Run
 from perdure.embed.testing.stubs import Replaceable, Stub
 from perdure.sdk.api.handlers import BoundHandler, Handler
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.steps.task_exits import ExitScope
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -277,7 +278,20 @@ class AsyncDurable:
 
         async def run_there(step: Coroutine[Any, Any, Any]) -> Any:
             is_awaited_by_engine.set(True)
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(step, loop))
+            future = asyncio.run_coroutine_threadsafe(_catch_exit(step), loop)
+            value, exit = await asyncio.wrap_future(future)
+            if exit is not None:
+                raise exit
+            return value
 
         self._durable._hooks.run_async = run_there
         return await loop.run_in_executor(self._thread, copy_context().run, work)
+
+
+async def _catch_exit(step: Coroutine[Any, Any, Any]) -> tuple[Any, SystemExit | None]:
+    """Returns a step's result or its ``SystemExit``, which would stop the test's loop if raised."""
+    try:
+        with ExitScope():
+            return await step, None
+    except SystemExit as exit:
+        return None, exit

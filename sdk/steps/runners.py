@@ -13,6 +13,7 @@ from perdure.sdk.steps.django_connections import is_django_used, run_like_reques
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_call import Runner, StepCall
 from perdure.sdk.steps.step_loops import run_on, step_loops
+from perdure.sdk.steps.task_exits import ExitScope
 
 
 async def run_attempt(
@@ -32,7 +33,9 @@ async def run_attempt(
         case Runner.INLINE | Runner.TASK:
             value = call.wrap(attempt, call.function, is_async=step.is_coroutine_function)()
         case Runner.THREAD:
-            value = await attempt.run_in_thread(call.wrap(attempt, call.function, is_async=False))
+            function = call.wrap(attempt, call.function, is_async=False)
+            with ExitScope(cancels=False):  # the thread may submit coroutines to this loop
+                value = await attempt.run_in_thread(function)
         case Runner.PROCESS:
             from perdure.sdk.steps.step_process import run_in_process  # it needs Unix
 
@@ -59,13 +62,19 @@ async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
 
     The coroutine runs on the current event loop, unless the ``step_loops`` dictionary names a
     separate loop for steps. If Django is in use, its database connections are managed as in a
-    request.
+    request. If one of the step's tasks calls ``sys.exit()``, this raises its ``SystemExit``.
     """
+    work = _raise_task_exits(work)
     if is_django_used():
         work = run_like_request(work)
     if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
         return await run_on(loop, work)
     return await work
+
+
+async def _raise_task_exits(work: Coroutine[Any, Any, Any]) -> Any:
+    with ExitScope():
+        return await work
 
 
 async def _hold_result(attempt: StepAttempt, work: Coroutine[Any, Any, Any]) -> Any:

@@ -16,6 +16,7 @@ ALLOWED = {
     "tests/compatibility/conformance/test_pool_calls.py::*": "other languages are tested",
     # `make test-pythons` runs the tests of `TaskGroup.cancel`.
     "tests/sdk/runtime/*::*group*": "needs Python 3.15",
+    "tests/sdk/steps/test_task_exits.py::*eager*": "needs Python 3.12",
 }
 
 _Report = TypeVar("_Report", pytest.TestReport, pytest.CollectReport)

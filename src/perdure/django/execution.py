@@ -65,6 +65,7 @@ from perdure.sdk.runtime.handler_attempt import current, current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 from perdure.sdk.steps.current_step import current_step, running_step, settled_results
+from perdure.sdk.steps.task_exits import ExitScope
 
 if TYPE_CHECKING:
     from perdure.sdk.serving.check.problems import ReplayProblem
@@ -453,7 +454,8 @@ async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
     result, sender, has_returned = _begin(path, id, call), _sender_of(call), False
     try:
         await task_started.asend(sender, task_result=result)
-        value = await result.task.acall(*_arguments(result), **result.kwargs)
+        with ExitScope():  # so that the result reports the exit, rather than a cancellation
+            value = await result.task.acall(*_arguments(result), **result.kwargs)
         has_returned = True
         outcome = _succeed(result, value)
     except BaseException as error:  # bulkhead: any exception is the task's result, as in Django

@@ -95,6 +95,11 @@ async def end_async(how: str) -> Any:
 
 
 @task
+async def end_under_gather(how: str) -> Any:
+    return await asyncio.gather(end_async.func(how))
+
+
+@task
 async def enqueue_blocking() -> str:
     return add.get_result(add.enqueue(1).id).id
 

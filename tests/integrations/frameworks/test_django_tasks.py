@@ -225,6 +225,11 @@ def test_every_ending_gives_a_result(name: str) -> None:
     assert all(each.attempts == len(each.errors) for each in results.values())
 
 
+def test_exit_under_gather_fails_the_task() -> None:
+    errors = finish(tasks.end_under_gather.enqueue("exit")).errors
+    assert [each.exception_class for each in errors] == [SystemExit] * 2
+
+
 def test_results_of_a_renamed_task_stay_readable(monkeypatch) -> None:
     backend, earlier = task_backends["default"], finish(tasks.add_later.enqueue(1, 2))
     monkeypatch.delattr(tasks, "add_later")
