@@ -44,6 +44,7 @@ from perdure.sdk.api.server_options import (
     warn_of_call_options,
 )
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.client.idempotency_keys import trim_key
 from perdure.sdk.client.loop_pools import LoopPools
 from perdure.sdk.client.responses import (
     RetriedResponse,
@@ -400,6 +401,9 @@ class Client:
         except TerminalError as error:
             if error.code != 404:
                 raise
+            # Handlers and outbox rows use a key exactly as given, but clients trim it.
+            if (trimmed := trim_key(idempotency_key or "")) and trimmed != idempotency_key:
+                return await self.lookup(handler, idempotency_key=trimmed, scope=scope)
             name = service if key is None else f"{service}/{key}"
             missing = f"call of {name}/{declared.name} with the idempotency key {idempotency_key!r}"
             if declared.kind == "WORKFLOW":
@@ -639,7 +643,11 @@ class Client:
         fields = {**self._headers, **headers}
         if tracing.API in sys.modules:
             fields = tracing.add_current(fields)
-        pairs: Headers = [(name.lower().encode(), text.encode()) for name, text in fields.items()]
+        pairs: Headers = []
+        for name, text in fields.items():
+            if (name := name.lower()) == "idempotency-key":
+                text = trim_key(text)  # an embedded engine has no HTTP parser to do it
+            pairs.append((name.encode(), text.encode()))
         pairs.append((b"content-length", str(len(body)).encode()))
         return pairs
 

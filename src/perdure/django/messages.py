@@ -26,6 +26,7 @@ from perdure.sdk.api.server_options import OPTION_HEADERS
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.deferred_sends import check_request
+from perdure.sdk.client.idempotency_keys import find_key
 from perdure.sdk.client.responses import OnResponse
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
@@ -85,7 +86,7 @@ def make_send(
         ValueError: The server would reject the request.
     """
     handler, key = target_of(target)
-    service, idempotency_key = handler.service_name, headers.get("idempotency-key")
+    service, idempotency_key = handler.service_name, find_key(headers)
     name = "/".join(part for part in (service, key, handler.name) if part is not None)
     check_request(name, key, headers, scope)
     check_size(body, f"the arguments of {name}")

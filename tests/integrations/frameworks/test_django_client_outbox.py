@@ -144,6 +144,17 @@ def test_both_clients_can_limit_their_wait(has_outbox, request):
     assert started.result(timeout=300) == [1]
 
 
+@pytest.mark.parametrize("has_outbox", [False, True])
+def test_handle_ignores_spaces_around_the_idempotency_key(has_outbox, request):
+    if has_outbox:
+        request.getfixturevalue("outbox")
+    key = f"padded {has_outbox}"
+    with transaction.atomic("orders" if has_outbox else None):
+        started = client.using(idempotency_key=f" {key} ").send(echo, "a")
+    assert started.result() == "a"
+    assert client.lookup(echo, idempotency_key=key).id == started.id
+
+
 @pytest.mark.usefixtures("outbox")
 def test_outbox_delivers_messages_in_order():
     review = Review("outbox")

@@ -153,6 +153,21 @@ def test_deferred_bulk_send_with_own_keys(engine, caplog):
     assert "skipped" not in caplog.text
 
 
+@pytest.mark.parametrize("key", ["order 1", " order 1\t"])
+def test_id_before_the_commit_ignores_spaces_around_the_key(engine, key):
+    with transaction.atomic():
+        started = client.using(idempotency_key=key).send(echo, "a")
+        [again] = client.send_many(echo, ["b"], key=lambda _: "order 1 ")
+    assert [run.id for run in engine.client.list(handler=echo)] == [started.id] == [again.id]
+    assert started.result() == "a"
+
+
+def test_id_before_the_commit_allows_for_a_key_in_the_headers(engine):
+    with transaction.atomic():
+        started = client.using(headers={"Idempotency-Key": "order 1"}).send(echo, "a")
+    assert started.result() == "a"
+
+
 def test_invalid_input_of_a_batch_is_refused_before_the_commit():
     with transaction.atomic():
         with pytest.raises(TerminalError, match="wasn't sent"):

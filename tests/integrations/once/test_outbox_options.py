@@ -95,6 +95,14 @@ def test_keys_are_shared_with_the_ingress(durable, db, key, scope):
     assert received == [1]
 
 
+def test_idempotency_key_is_stored_exactly_as_given(durable, db):
+    for order, key in enumerate(["k", " k ", " k "]):
+        outbox.using(idempotency_key=key).send(db, confirm, order)
+    db.commit()
+    durable.advance()
+    assert sorted(received) == [0, 1]
+
+
 @pytest.mark.parametrize(("scope", "expected"), [(None, [1, 2]), ("acme", [1])])
 def test_idempotency_key_with_different_unique_keys(durable, db, scope, expected):
     for order in 1, 2:
