@@ -7,8 +7,9 @@ from uuid import UUID
 
 import msgspec
 
-from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
+from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX, MIB
 from perdure.proto import input_values
+from perdure.proto.automatic_keys import make_key
 from perdure.proto.bulk_sends import JSON, VERB, Input
 from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
@@ -26,8 +27,14 @@ KeyedArguments = tuple[str | None, tuple[Any, ...]]
 """One call's idempotency key and positional arguments. If the key is None, one is generated."""
 
 _PAUSES_S = (0.2, 0.4)  # the same retry delays as for a single send
-_BYTES_MAX = BULK_SEND_BYTES_MAX // 2  # leaves room for base64 and JSON
-_NEEDS_SINGLE_SENDS = (400, 413)  # an older server, or one with a low request size limit
+_BYTES_MAX = min(BULK_SEND_BYTES_MAX, MIB)  # nginx's default limit on request bodies is 1 MiB
+# The most that a generated key adds to an input. All such keys have the same length.
+_GENERATED_KEY_BYTES = len(msgspec.json.encode(Input(idempotency_key=make_key(lambda _: 0))))
+# The statuses of a bulk send that single sends may avoid, and what each one means.
+_SINGLE_SEND_REASONS = {
+    400: "A bulk send needs perdure 0.7.0 or later, and the server rejected it",
+    413: "A bulk send needs a request size limit of at least 1 MiB",
+}
 _FATAL = (401, 403, 404)  # the other inputs would fail in the same way
 _UNAVAILABLE = 503
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f]")  # a single send has its key in a header
@@ -121,6 +128,12 @@ def _find_mismatch(codec: Codec, value: object) -> str | None:
     return None
 
 
+def _measure(input: Input) -> int:
+    """Returns the bytes that an input takes up in a request, with the comma or bracket after it."""
+    key_bytes = _GENERATED_KEY_BYTES if input.idempotency_key is None else 0
+    return len(msgspec.json.encode(input)) + key_bytes + 1
+
+
 class SkippedInputs:
     """Warns of the inputs that the server skipped because their positions had already been sent."""
 
@@ -185,16 +198,16 @@ class BulkSend:
 
         An error that would affect every input, such as an unknown handler, is raised.
         """
-        batch, size = dict[int, Input](), 0
+        batch, size = dict[int, Input](), len(b"[")
         try:
             for index, (key, args) in enumerate(sends):
                 self.ids.append(None)
                 if (input := self._encode(index, key, args)) is None:
                     continue
-                own_size = len(input.body) + len(key or "") + len(input.input_values or "")
+                own_size = _measure(input)
                 if len(batch) == BULK_SEND_INPUTS_MAX or (batch and size + own_size > _BYTES_MAX):
                     await self._send_batch(batch)
-                    batch, size = {}, 0
+                    batch, size = {}, len(b"[")
                 batch[index], size = input, size + own_size
             if batch:
                 await self._send_batch(batch)
@@ -263,7 +276,7 @@ class BulkSend:
                 self._handler, self._key, VERB, body, {"content-type": JSON}, key
             )
         except TerminalError as error:
-            if error.code in _NEEDS_SINGLE_SENDS:
+            if error.code in _SINGLE_SEND_REASONS:
                 await self._send_singly(batch, error)
             else:
                 self.errors |= dict.fromkeys(batch, error)
@@ -283,12 +296,13 @@ class BulkSend:
             is_retry = self._is_retry or isinstance(response, RetriedResponse)
             self._skipped.count(reply.status, is_retry=is_retry)
 
-    async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
+    async def _send_singly(
+        self, batch: dict[int, Input], cause: TerminalError | None = None
+    ) -> None:
         """Sends each input in a separate request, as a fallback for a bulk request.
 
         The inputs keep their idempotency keys, so they get the same invocation IDs either way. If
-        the server rejected a bulk request, pass the error as ``cause``. It is logged once as a
-        warning.
+        a bulk request was rejected, pass the error as ``cause``. It is logged once as a warning.
         """
         for index, input in batch.items():
             key = input.idempotency_key or ""
@@ -308,7 +322,6 @@ class BulkSend:
             if cause is not None and not self._has_warned:
                 self._has_warned = True
                 _log.warning(
-                    "sending inputs to %s one by one, which is slower. A bulk send needs perdure "
-                    "0.7.0 or later, and the server rejected it: %s",
-                    *(repr(self._handler), cause),
+                    "sending inputs to %s one by one, which is slower. %s: %s",
+                    *(repr(self._handler), _SINGLE_SEND_REASONS[cause.code], cause),
                 )

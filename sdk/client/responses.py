@@ -6,7 +6,7 @@ from urllib.parse import quote
 import msgspec
 
 from perdure.proto.error_source import ID_HEADER, find_source, is_proxy_failure
-from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, Unreachable
+from perdure.sdk.errors import AccessRefused, Failure, InvocationPaused, TerminalError, Unreachable
 from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.steps.current_step import running_step
@@ -20,6 +20,7 @@ OnResponse = Callable[[WholeResponse], None]
 # Returned by a server that is temporarily unavailable.
 _UNAVAILABLE = (502, 503, 504)
 _REFUSED = (401, 403)
+_TOO_LARGE = 413
 # Rejections that don't reveal whether an earlier attempt was accepted.
 _INCONCLUSIVE = (401, 403, 404, 405, 429, 501)
 _ERROR_SOURCE = b"x-restate-error-source"  # "invocation" if the handler failed
@@ -103,6 +104,12 @@ def raise_for_status(
         page = " ".join(failure.message.split())[:_PAGE_CHARACTERS_MAX] if response.body else ""
         problem = f"the outcome is unknown, because a proxy responded with status {status}"
         raise Unreachable(f"{problem}: {page}" if page else problem)
+    if status == _TOO_LARGE and source == "proxy":
+        raise TerminalError(
+            "a proxy rejected the request as too large (status 413). Raise the proxy's limit on "
+            "request bodies, such as nginx's client_max_body_size",
+            code=status,
+        )
     if status in _UNAVAILABLE and source != "invocation":
         raise Unreachable(failure.message)
     if b'"restate_code":"REQ0018"' in response.body and source != "invocation":

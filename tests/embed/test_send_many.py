@@ -26,7 +26,8 @@ from perdure import (
     state,
 )
 from perdure.core.errors import Overloaded
-from perdure.core.limits import BULK_SEND_BYTES_MAX
+from perdure.core.limits import BULK_SEND_BYTES_MAX, KIB, MIB
+from perdure.node.ingress import bulk_sends as served_bulk_sends
 from perdure.node.ingress import routes
 from perdure.node.partition.gateway import LocalGateway
 from perdure.sdk.client import bulk_sends
@@ -119,6 +120,31 @@ def test_a_large_input_is_sent_alone(client: SyncClient, paths: list[str]) -> No
     assert [each.result() for each in handles] == sizes
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", [None, '"ü' * 100], ids=["generated keys", "escaped keys"])
+def test_encoded_requests_fill_up_to_a_mebibyte(client: SyncClient, prefix: str | None) -> None:
+    with patch.object(Client, "fetch", autospec=True, side_effect=Client.fetch) as fetch:
+        client.using(idempotency_key=prefix, delay=3600).send_many(measure, ["x" * 2 * KIB] * 500)
+    first, second = (len(call.args[3]) for call in fetch.call_args_list)
+    assert second < MIB - 4 * KIB < first <= MIB
+
+
+def test_ids_are_independent_of_how_inputs_are_split(client: SyncClient) -> None:
+    keyed, inputs = client.using(idempotency_key=" split"), ["a"] * 7
+    together = keyed.send_many(measure, inputs)
+    with patch.object(bulk_sends, "BULK_SEND_INPUTS_MAX", 3):
+        assert keyed.send_many(measure, inputs) == together
+
+
+def test_low_size_limit_is_not_blamed_on_the_release(client: SyncClient, caplog) -> None:
+    with patch.object(served_bulk_sends, "BULK_SEND_BYTES_MAX", 10):
+        handles = client.send_many(measure, ["a", "bb"])
+    assert [each.result() for each in handles] == [1, 2]
+    assert "size limit" in caplog.text
+    assert "0.7.0" not in caplog.text
+    assert "proxy" not in caplog.text
+
+
 def test_tuple_can_be_a_single_argument(client: SyncClient) -> None:
     handles = client.send_many(add_up, [(1, 2), (3, 4)])
     assert [each.result() for each in handles] == [3, 7]
@@ -165,7 +191,7 @@ def test_own_keys_make_an_edited_list_safe_to_repeat(client: SyncClient, paths, 
     assert "skipped" not in caplog.text
 
 
-@pytest.mark.parametrize("key", ["Müller/ß x", UUID(int=7), -1])
+@pytest.mark.parametrize("key", ["Müller/ß x", " padded ", UUID(int=7), -1])
 def test_own_key_is_the_same_in_bulk_and_alone(client: SyncClient, key: Any) -> None:
     together = client.send_many(measure, ["a", "bb"], key=lambda text: key)
     (alone,) = client.send_many(measure, ["ccc"], key=lambda text: key)
@@ -216,7 +242,7 @@ def test_an_older_server_gets_single_sends(client: SyncClient, paths, caplog) ->
     with patch.object(routes, "SEND_MANY", "unknown"):
         before = keyed.send_many(measure, ["a", "bb"])
     assert len(paths) == 3
-    assert caplog.text.count("one by one") == 1
+    assert caplog.text.count("one by one") == caplog.text.count("0.7.0") == 1
     assert keyed.send_many(measure, ["a", "bb"]) == before
     assert [each.result() for each in before] == [1, 2]
 

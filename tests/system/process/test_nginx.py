@@ -13,6 +13,8 @@ from tests.admin.api.running_node import RunningNode, request
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
+from perdure import Embedded, SendsRefused, Service, SyncClient, TerminalError
+from perdure.core.limits import KIB, MIB
 from perdure.node.config.values import Address
 
 NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
@@ -21,6 +23,20 @@ DOCS = Path(__file__).parents[3] / "docs"
 OWN_PAGE = {"host": "ops.example", "origin": "http://ops.example", "user-agent": "Mozilla/5.0"}
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not NGINX, reason="nginx isn't installed")]
+
+documents = Service("ProxiedDocuments", elsewhere=True)
+
+
+@documents.handler
+async def measure(text: str) -> int:
+    return len(text)
+
+
+@pytest.fixture(scope="module")
+def engine():
+    engine = Embedded(None, documents, ingress="127.0.0.1:0")
+    with engine:
+        yield engine
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +102,32 @@ def test_only_the_web_ui_can_make_changes(node, tmp_path, origin, status):
     headers = OWN_PAGE | {"origin": f"http://{origin}"}
     with nginx(tmp_path, snippet("ui.md"), node.admin_url) as url:
         assert request(url, "DELETE", "/perdure/perdure/hooks/none", b"", headers).status == status
+
+
+def test_bulk_sends_fit_the_default_size_limit(engine, tmp_path, caplog):
+    sizes = [*[10 * KIB] * 250, MIB - 2, 1, 2]
+    settings = snippet("calling.md")
+    with nginx(tmp_path, settings, engine.ingress_url) as url, SyncClient(url) as client:
+        handles = client.send_many(measure, ["x" * size for size in sizes])
+        assert [each.result() for each in handles] == sizes
+    assert "one by one" not in caplog.text
+
+
+def test_lower_size_limit_is_reported_as_the_proxys(engine, tmp_path, caplog):
+    settings = f"client_max_body_size 16k; {snippet('calling.md')}"
+    with nginx(tmp_path, settings, engine.ingress_url) as url, SyncClient(url) as client:
+        handles = client.send_many(measure, ["x" * 10_000] * 3)
+        assert [each.result() for each in handles] == [10_000] * 3
+    assert caplog.text.count("client_max_body_size") == 1
+    assert "0.7.0" not in caplog.text
+
+
+def test_input_over_the_size_limit_is_refused_alone(engine, tmp_path):
+    settings = snippet("calling.md")
+    with nginx(tmp_path, settings, engine.ingress_url) as url, SyncClient(url) as client:
+        with pytest.raises(SendsRefused, match=r"proxy.*client_max_body_size") as caught:
+            client.send_many(measure, ["a", "b", "x" * 2 * MIB, "c"])
+        with pytest.raises(TerminalError, match=r"proxy.*client_max_body_size"):
+            client.call(measure, "x" * 2 * MIB)
+    assert {index: error.code for index, error in caught.value.errors.items()} == {2: 413}
+    assert caught.value.ids.count(None) == 1
