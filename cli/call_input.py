@@ -22,6 +22,7 @@ from perdure.proto.definition_stamps import PREVIOUS_METADATA
 
 TOO_DEEP = "the JSON is nested too deeply"
 _ASSIGNMENT = re.compile(r"([\w.-]+)=(.*)", re.DOTALL)
+_SURROGATE = re.compile(r"\\u[dD]")
 _WARNINGS_MAX = 10
 
 
@@ -103,7 +104,8 @@ def json_type(text: str) -> str | None:
         click.UsageError: The value is nested too deeply.
     """
     try:
-        return JSON_TYPES[type(msgspec.json.decode(text))]
+        # msgspec rejects a lone surrogate, and replacing it doesn't affect the type.
+        return JSON_TYPES[type(msgspec.json.decode(_SURROGATE.sub(r"\\u0", text)))]
     except msgspec.DecodeError:
         return None
     except RecursionError:

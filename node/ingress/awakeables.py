@@ -12,6 +12,7 @@ from perdure.engine.invocations.notifications import encode_failure
 from perdure.engine.tables.invocations import Failure
 from perdure.node.ingress.content_types import is_json
 from perdure.proto import service_pb2 as pb
+from perdure.proto.raw_json import read_raw_value
 
 _KEY_DIGEST_BYTES = 16
 _REJECTED_CODE = 500
@@ -36,7 +37,7 @@ def read_value(body: bytes, content_type: str) -> bytes:
         return body
     value = body.removeprefix(BOM_UTF8)
     try:
-        msgspec.json.decode(value, type=msgspec.Raw)
+        read_raw_value(value)
     except msgspec.DecodeError as error:
         raise BadRequest(_NO_JSON.format(error)) from error
     except RecursionError:

@@ -19,6 +19,7 @@ from perdure.engine.tables.streams import (
 )
 from perdure.node.streams.offsets import parse_offset
 from perdure.node.streams.requests import START, Create, Write
+from perdure.proto.raw_json import read_raw_items, read_raw_value
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
 
@@ -30,8 +31,6 @@ _RESERVED = "__ds"
 _FOR_WORKERS = re.compile(r"/__ds/(jwks\.json|subscriptions/[^/]+/(callback|ack|release))$")
 _NUMBER = re.compile(r"0|[1-9][0-9]{0,15}")
 _NUMBER_MAX = (1 << 53) - 1  # JavaScript's Number.MAX_SAFE_INTEGER
-_MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_MESSAGE = msgspec.json.Decoder(msgspec.Raw).decode
 _TRUE = "true"
 _DEFAULT_TYPE = "application/octet-stream"
 
@@ -247,10 +246,10 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
     try:
         if not body.isascii():
             body.decode()
-        whole = bytes(_MESSAGE(body))
+        whole = read_raw_value(body)
         if not whole.startswith(b"["):
             return whole, 1
-        messages = _MESSAGES(whole)
+        messages = read_raw_items(whole)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(f"the body is not JSON: {error}") from error
     if not messages and not is_create:

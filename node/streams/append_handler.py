@@ -17,6 +17,7 @@ from perdure.node.builtin.call import Call, TerminalError
 from perdure.node.builtin.services import BuiltinHandler, BuiltinServices
 from perdure.node.streams.requests import Write
 from perdure.node.streams.stream_access import StreamAccess
+from perdure.proto.raw_json import RawValues, read_raw
 
 
 class AppendInput(msgspec.Struct, forbid_unknown_fields=True):
@@ -43,16 +44,16 @@ class AppendHandler:
         Writes are deduplicated by call ID, so a retry doesn't append the messages again.
         """
         try:
-            given = msgspec.json.decode(call.input, type=AppendInput)
+            stream, messages = _read_input(call.input)
         except msgspec.DecodeError as error:
             message = f'expected {{"messages": […], "stream": "…"}}: {error}'
             raise TerminalError(BadRequest.http_status, message) from error
         if self.access is None:
             raise PerdureError("the node doesn't serve streams yet")
-        name = self._name(call, given.stream)
-        payload = b",".join(map(bytes, given.messages))
+        name = self._name(call, stream)
+        payload = b",".join(map(bytes, messages))
         producer = Producer(call.id, 0, 0)
-        write = Write(name, JSON, payload, len(given.messages), producer, is_internal=True)
+        write = Write(name, JSON, payload, len(messages), producer, is_internal=True)
         response = await self.access.request(write)
         result = StreamResult(response.result)
         if result not in (StreamResult.DONE, StreamResult.DUPLICATE):
@@ -75,3 +76,20 @@ class AppendHandler:
             message = "specify a stream name, because this call didn't come from a handler"
             raise TerminalError(NotFound.http_status, message)
         return f"{format_invocation_id(caller)}{stream or ''}"
+
+
+def _read_input(content: bytes) -> tuple[str | None, RawValues]:
+    """Returns the stream and the messages of an ``AppendInput``."""
+    stream = None
+
+    def decode(text: bytes) -> list[msgspec.Raw]:
+        nonlocal stream
+        try:
+            given = msgspec.json.decode(text, type=AppendInput)
+        except UnicodeDecodeError as error:
+            raise msgspec.DecodeError("the name of the stream isn't valid Unicode") from error
+        stream = given.stream
+        return given.messages
+
+    messages = read_raw(decode, content)
+    return stream, messages

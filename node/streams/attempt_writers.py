@@ -18,12 +18,12 @@ from perdure.engine.commands.stream_commands import Extension, Producer, StreamO
 from perdure.engine.tables.streams import JSON, stream_key
 from perdure.node.streams.publisher import Addition, OnAppended
 from perdure.node.streams.requests import StreamResponse, Write
+from perdure.proto.raw_json import read_raw_items
 from perdure.proto.stream_frames import Publication, Writer
 
 OnStored = Callable[[bool], None]
 """A callback that receives whether the messages were stored."""
 
-_MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _STORED = (StreamResult.DONE, StreamResult.DUPLICATE)
 
 
@@ -165,4 +165,4 @@ def count_messages(messages: bytes) -> int:
     # Decoding to ``Raw`` doesn't validate UTF-8, so check that separately.
     if not messages.isascii():
         messages.decode()
-    return len(_MESSAGES(b"[%b]" % messages))
+    return len(read_raw_items(b"[%b]" % messages))

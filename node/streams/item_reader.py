@@ -4,14 +4,12 @@ Positions count messages in a JSON stream, and bytes in any other. Each item is 
 position.
 """
 
-import msgspec
-
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import Stream, StreamItem, position_suffix, stream_group
+from perdure.proto.raw_json import read_raw_items
 
 _NEAR_COUNT = 64
 _SCAN_COUNT = 512
-_MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 def read_items(
@@ -110,7 +108,7 @@ def _cut(payload: bytes, is_json: bool, skip: int, keep: int) -> bytes:
     """Returns ``payload[skip:keep]``, indexed by message for JSON and by byte otherwise."""
     if not is_json:
         return payload[skip:keep]
-    return b",".join(map(bytes, _MESSAGES(b"[" + payload + b"]")[skip:keep]))
+    return b",".join(map(bytes, read_raw_items(b"[" + payload + b"]")[skip:keep]))
 
 
 def _whole_characters(payload: bytes, size: int) -> bytes:

@@ -8,7 +8,7 @@ import click
 import pydantic
 import pytest
 
-from perdure.cli.call_input import encode_input
+from perdure.cli.call_input import encode_input, json_type
 from perdure.sdk.serialization.signature import read_signature
 
 
@@ -98,3 +98,9 @@ def test_other_numbers_in_json_are_unchanged():
 
     template = '{"price":{"amount":%s},"ratio":0.10000000000000001,"label":1.50}'
     assert encode(measure, template % "1e-400").decode() == template % '"1e-400"'
+
+
+def test_json_with_half_an_emoji_is_recognized() -> None:
+    assert json_type(r'"hi \ud83d"') == json_type(r'"hi \ud83d\ude00 \\ud"') == "string"
+    assert json_type(r'{"\uDE00": 1}') == "object"
+    assert json_type(r"hi \ud83d") is json_type(r'"\ud"') is None
