@@ -535,6 +535,9 @@ DJANGO_CONCURRENCY_MAX = 64
 DJANGO_VALUE_BYTES_MAX = MESSAGE_BYTES_MAX - 64 * KIB
 # Maximum nesting depth of such a value. Copying it must stay within Python's recursion limit.
 DJANGO_VALUE_DEPTH_MAX = 200
+# Maximum nesting depth of a Python handler's input. It admits any Django task, and leaves room to
+# wrap the input in a model, of which pydantic can serialize 255 levels.
+INPUT_DEPTH_MAX = 220
 # Maximum number of concurrent steps with process=True per worker. Further steps are queued.
 STEP_PROCESSES_MAX = 64
 # How long such a process may take to exit once it has sent its result, or has been killed.
@@ -900,3 +903,5 @@ assert QUERY_FLUSH_MS < QUERY_OPEN_MS <= QUERY_RETRY_TIMEOUT_MS < QUERY_TIMEOUT_
 # Traces and checks
 assert TRACE_SPANS_PER_BATCH_MAX <= TRACE_SPANS_WAITING_MAX
 assert DISK_USED_WARNING_PERCENT < DISK_USED_CRITICAL_PERCENT
+# Inputs
+assert DJANGO_VALUE_DEPTH_MAX < INPUT_DEPTH_MAX

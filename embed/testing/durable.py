@@ -20,8 +20,6 @@ from typing import (
     overload,
 )
 
-import msgspec
-
 from perdure.embed.check.journals import load, load_file
 from perdure.embed.testing.engine_driver import EngineDriver, raise_differences
 from perdure.embed.testing.errors import ReplayDiffers
@@ -45,6 +43,7 @@ from perdure.sdk.api.resources import (
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.detectors import guard
 from perdure.sdk.errors import JournalMismatch
+from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.serving.check.checker import Checker
 
 if TYPE_CHECKING:
@@ -498,4 +497,4 @@ class Durable(EngineDriver):
 
 
 def _decode_json(content: bytes) -> Any:
-    return msgspec.json.decode(content) if content else None
+    return load_json(content) if content else None

@@ -41,6 +41,7 @@ from perdure.sdk.protocol.field_numbers import (
     NOTIFICATION_SIGNAL_IDX,
     NOTIFICATION_SIGNAL_NAME,
 )
+from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.check.checker import Checker
@@ -141,9 +142,7 @@ class EngineDriver:
         """Returns the decoded messages that are currently in an invocation's main stream."""
         path = f"/perdure/streams/{invocation_id}"
         content = self._query(self._engine.ingress.request("GET", path, b"", {}))
-        messages: list[Any] = msgspec.json.decode(
-            self._services.app.payloads.decode_messages(content)
-        )
+        messages: list[Any] = load_json(self._services.app.payloads.decode_messages(content))
         return messages
 
     def find_reasons(self) -> list[str]:

@@ -114,6 +114,7 @@ def _describe(handler: _Callee) -> str:
 def _find_problem(handler: _Callee, content: bytes) -> str:
     """Returns why the handler would reject a serialized input, or "" if it wouldn't."""
     try:
+        handler.signature.check_depth(content)
         handler.signature.decode(content)
     except TerminalError as error:
         return error.message or "the input is invalid"

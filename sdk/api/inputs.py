@@ -142,6 +142,11 @@ def wait_for_new_code(attempt: "HandlerAttempt", problem: str, cause: Exception)
 def _decode(
     handler: "Handler[..., Any]", attempt: "HandlerAttempt", signature: Signature, payload: bytes
 ) -> dict[str, Any]:
+    try:
+        signature.check_depth(payload)
+    except TerminalError as failure:
+        if not _has_begun(attempt):  # earlier releases had no limit
+            raise _explain(handler, attempt, payload, failure) from failure.__cause__
     declared = attempt.start.declared_input
     try:
         if declared and not is_same(declared, declared_by(handler)):
@@ -160,9 +165,15 @@ def _decode(
         is_present = declared is None or is_same(declared, declared_by(handler))
         if _has_begun(attempt) or not is_present:
             raise _unreadable(handler, attempt, failure) from failure
-        with attempt.loop.hidden():  # validators run again, once for each item
-            advice = advise_on_batch(handler, attempt.start.name, payload)
-        raise explain_input(handler.signature, payload, failure, advice) from failure.__cause__
+        raise _explain(handler, attempt, payload, failure) from failure.__cause__
+
+
+def _explain(
+    handler: "Handler[..., Any]", attempt: "HandlerAttempt", payload: bytes, failure: TerminalError
+) -> TerminalError:
+    with attempt.loop.hidden():  # validators run again, once for each item
+        advice = advise_on_batch(handler, attempt.start.name, payload)
+    return explain_input(handler.signature, payload, failure, advice)
 
 
 def _choose_declaration(

@@ -5,6 +5,7 @@ from functools import partial
 from math import inf
 from typing import (
     TYPE_CHECKING,
+    Annotated,
     Any,
     Generic,
     NoReturn,
@@ -30,6 +31,7 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value
 from perdure.sdk.serialization.default_factories import is_clock_or_random
+from perdure.sdk.serialization.discriminators import discriminating_codec
 from perdure.sdk.serialization.hints import annotations_of
 from perdure.sdk.source_location import find_user_code
 
@@ -67,13 +69,15 @@ class StateField(Generic[T]):
     @property
     def codec(self) -> Codec:
         if self._codec is None:
-            hint = self._hint
-            if self._annotation is not None:
+            if self._annotation is None:
+                self._codec = codec_for(self._hint, Use.STATE)
+            else:
                 owner, name = self._annotation
                 hint = get_type_hints(owner)[name]
-                if get_origin(hint) is StateField:
-                    (hint,) = get_args(hint)
-            self._codec = codec_for(hint, Use.STATE)
+                annotated = get_type_hints(owner, include_extras=True)[name]
+                self._codec = discriminating_codec(
+                    _value_type(hint), _value_type(annotated), Use.STATE
+                )
         return self._codec
 
     @overload
@@ -375,6 +379,12 @@ class StatesOfStep:
             f"{find_user_code()} {what} in a step, but steps are skipped on replay. Access state "
             "in the handler instead: pass values to the step, and store what it returns"
         )
+
+
+def _value_type(hint: Any) -> Any:
+    """Returns ``T`` for the annotation ``State[T]``, and any other annotation unchanged."""
+    field = get_args(hint)[0] if get_origin(hint) is Annotated else hint
+    return get_args(field)[0] if get_origin(field) is StateField else hint
 
 
 def _make_unstable_default(factory: Callable[[], T], location: str) -> T:

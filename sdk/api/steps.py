@@ -50,7 +50,7 @@ from perdure.sdk.serialization.closures import find_scope
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
-from perdure.sdk.serialization.signature import explaining_type, result_type
+from perdure.sdk.serialization.signature import explaining_type, step_result_codec
 from perdure.sdk.source_location import describe_function, find_user_code
 from perdure.sdk.steps.current_step import DirectCall, check_not_repeatable, check_not_stubbed
 from perdure.sdk.steps.once.transactions import in_transaction
@@ -401,7 +401,7 @@ def _find_codec(function: Callable[..., Any]) -> Codec | None:
     """
     try:
         with explaining_type(function, "the result"):
-            return codec_for(result_type(function), Use.STEP_RESULT)
+            return step_result_codec(function)
     except NameError:
         return None
 

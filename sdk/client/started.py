@@ -13,6 +13,7 @@ from perdure.sdk.client.signals import send_signal
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.serialization.codec_interface import BINARY, Codec
+from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.steps.current_step import awaiting_invocation
 
@@ -289,7 +290,7 @@ class Handle(Generic[R]):
             part = await self._read(name, offset)
             if part.rewound is not None:
                 yield Rewind(part.rewound)
-            for message in msgspec.json.decode(part.content or b"[]"):
+            for message in load_json(part.content or b"[]"):
                 yield message
             offset, is_last = part.next, part.is_last
 

@@ -20,7 +20,7 @@ from types import CodeType, FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 
 from perdure.sdk.serialization.copies import Items, is_copied
-from perdure.sdk.serialization.round_trip import field_names
+from perdure.sdk.serialization.records import field_names
 from perdure.sdk.source_location import is_in_user_folder
 
 FINGERPRINT_BITS = 28  # the capacity of a four-byte varint

@@ -75,7 +75,7 @@ def failure(field: int, failed: Failure) -> bytes:
 
 def encode_failure(failed: Failure) -> bytes:
     metadata = b"".join(
-        data(FAILURE_METADATA, data(PAIR_KEY, key.encode()) + data(PAIR_VALUE, entry.encode()))
+        data(FAILURE_METADATA, data(PAIR_KEY, _escape(key)) + data(PAIR_VALUE, _escape(entry)))
         for key, entry in failed.metadata.items()
     )
     return (
@@ -87,7 +87,11 @@ def error_text(field: int, value: str) -> bytes:
     """Encodes a string field, truncating overlong text and escaping invalid Unicode."""
     if len(value) > ERROR_TEXT_CHARACTERS_MAX:
         value = f"{value[:ERROR_TEXT_CHARACTERS_MAX]} … ({len(value):,} characters)"
-    return data(field, value.encode(errors="backslashreplace")) if value else b""
+    return data(field, _escape(value)) if value else b""
+
+
+def _escape(value: str) -> bytes:
+    return value.encode(errors="backslashreplace")
 
 
 def headers(field: int, pairs: Mapping[str, str]) -> bytes:

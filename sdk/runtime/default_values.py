@@ -22,6 +22,7 @@ from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.default_factories import factory_codes
+from perdure.sdk.serialization.json_text import load_json, make_encoder
 from perdure.sdk.serialization.missing_fields import (
     MissingField,
     Patch,
@@ -30,6 +31,7 @@ from perdure.sdk.serialization.missing_fields import (
     make_patch,
 )
 
+_ENCODE = make_encoder()  # a patch's path may include keys from the input
 _Patches = list[tuple[str, Patch]]  # each with the name of its argument, if the source has several
 
 
@@ -53,7 +55,7 @@ class DefaultValues:
         for completion, content in (attempt.journal.default_values or {}).items():
             entry = None
             if content is not None:
-                entry = msgspec.json.decode(attempt.payloads.decode(content), type=_Entry)
+                entry = msgspec.convert(load_json(attempt.payloads.decode(content)), _Entry)
                 self._patches.setdefault(entry.source, []).extend(entry.patches)
             self._entries[completion] = entry
 
@@ -91,7 +93,7 @@ class DefaultValues:
         """Records or replays a source's entry. Call this before the handler sees the value."""
         self._replay(source)
         if patches := self._patches.get(source):
-            self._attempt.add_to_history(source, msgspec.json.encode(patches), is_volatile=True)
+            self._attempt.add_to_history(source, _ENCODE(patches), is_volatile=True)
         if (patches := self._unrecorded.pop(source, None)) and self._attempt.runs_steps:
             if self._can_record():
                 self._record(_Entry(source, patches))
@@ -147,7 +149,7 @@ class DefaultValues:
     def _record(self, entry: _Entry) -> None:
         attempt, journal = self._attempt, self._attempt.journal
         try:
-            content = attempt.payloads.encode(msgspec.json.encode(entry))
+            content = attempt.payloads.encode(_ENCODE(entry))
             check_size(content, f"the default values of the {entry.source}", repr(attempt.handler))
         except Exception as error:  # bulkhead: a handler that caught it would take another path
             attempt.abort(error)

@@ -20,13 +20,12 @@ from types import (
 )
 from typing import Any
 
-import msgspec
-
 from perdure.core.limits import STEP_ITEMS_MAX
 from perdure.sdk.serialization.closures import copy_function, find_variables
 from perdure.sdk.serialization.custom_types import find_custom_type
 from perdure.sdk.serialization.hints import LostField
-from perdure.sdk.serialization.round_trip import Difference, field_names, find_differences
+from perdure.sdk.serialization.records import field_names, set_field
+from perdure.sdk.serialization.round_trip import Difference, find_differences
 from perdure.sdk.serialization.types import type_codec
 
 Call = partial[Any]
@@ -304,7 +303,7 @@ def _copy_fields(value: Any, known: Known) -> Any:
     for name in field_names(kind) or ():
         each = getattr(value, name, None)
         if type(each) not in ATOMS:
-            _set_field(made, name, _copy(each, known))
+            set_field(made, name, _copy(each, known))
     return made
 
 
@@ -332,10 +331,3 @@ def _copy_custom(value: Any, known: Known) -> Any:
 def _copy_whole(value: Any, known: Known) -> Any:
     made = known[id(value)] = value._copy_for_step()
     return made
-
-
-def _set_field(value: Any, name: str, content: Any) -> None:
-    if isinstance(value, msgspec.Struct):
-        msgspec.structs.force_setattr(value, name, content)
-    else:
-        _set(value, name, content)  # even if it is frozen

@@ -50,7 +50,7 @@ def write_document(document: Any) -> bytes:
     """Serializes the result of ``to_document`` as JSON, preserving NaN and infinity."""
     try:
         return _ENCODE(document)
-    except OverflowError:  # NaN or infinity
+    except (OverflowError, UnicodeEncodeError):  # NaN, infinity or a lone surrogate
         return dump_json(document)
 
 

@@ -28,7 +28,9 @@ def _advise_on_input(signature: Signature, payload: bytes) -> str:
     first, *others = signature.parameters.values()
     try:
         body = json.loads(payload or b"null")
-    except (ValueError, RecursionError):
+    except RecursionError:
+        return ""
+    except ValueError:
         return "Send valid JSON, with strings in double quotes. In a shell, write '\"text\"'"
     keys = [*body] if isinstance(body, dict) else None
     if is_context(first) and first.name not in (keys or ()):

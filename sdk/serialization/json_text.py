@@ -1,12 +1,12 @@
 """JSON helpers that fill gaps in msgspec's support.
 
-They convert subclasses of built-in types, preserve NaN and infinity (written as Python's ``json``
-module writes them), and split or join JSON text without re-encoding its values.
+They convert subclasses of built-in types, preserve NaN, infinity and lone surrogates (written as
+Python's ``json`` module writes them), and split or join JSON text without re-encoding its values.
 """
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from numbers import Integral, Real
@@ -18,7 +18,9 @@ import msgspec
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.custom_types import decode_custom, find_custom_type
 from perdure.sdk.serialization.markers import add_marker, marker_of
+from perdure.sdk.serialization.nesting import check_depth
 from perdure.sdk.serialization.round_trip import check_names
+from perdure.sdk.serialization.surrogates import encode_escaped
 
 _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # NaN and infinity in MessagePack
 _BETWEEN = re.compile(r"[\s,:]*")
@@ -75,6 +77,19 @@ def to_builtin(value: Any) -> Any:
     return found
 
 
+def make_encoder(enc_hook: Callable[[Any], Any] | None = None) -> Callable[[Any], bytes]:
+    """Returns a function like ``msgspec.json.encode`` that also accepts lone surrogates."""
+    encode_valid = msgspec.json.Encoder(enc_hook=enc_hook).encode
+
+    def encode(value: Any) -> bytes:
+        try:
+            return encode_valid(value)
+        except UnicodeEncodeError:
+            return encode_escaped(value, enc_hook)
+
+    return encode
+
+
 def with_all_numbers(value: Any, content: bytes) -> bytes:
     """Returns the JSON for a value, preserving NaN and infinity.
 
@@ -85,14 +100,14 @@ def with_all_numbers(value: Any, content: bytes) -> bytes:
         # MessagePack preserves these numbers, so searching its output is a fast way to find them.
         if not _NOT_FINITE.search(msgspec.msgpack.encode(value, enc_hook=to_builtin)):
             return content
-    except OverflowError:
-        pass  # an integer that is too large for MessagePack
+    except (OverflowError, UnicodeEncodeError):
+        pass  # MessagePack can't represent huge integers or lone surrogates
     check_names(content)
     return dump_json(msgspec.to_builtins(value, str_keys=True, enc_hook=to_builtin))
 
 
 def decode_all_numbers(hint: Any, data: bytes, failure: msgspec.DecodeError) -> Any:
-    """Decodes JSON with a fallback parser that accepts NaN and infinity.
+    """Decodes JSON with a fallback parser that accepts NaN, infinity and lone surrogates.
 
     Raises ``ValueError`` if the data is malformed or doesn't match ``hint``. For malformed data,
     the message comes from ``failure``, msgspec's original error.
@@ -103,10 +118,26 @@ def decode_all_numbers(hint: Any, data: bytes, failure: msgspec.DecodeError) -> 
         raise ValueError(str(error)) from error
     except ValueError:
         raise ValueError(str(failure)) from failure
+    except RecursionError:
+        check_depth(data)
+        raise
+
+
+def load_json(content: bytes) -> Any:
+    """Parses JSON like ``msgspec.json.decode``, but also accepts NaN and lone surrogates."""
+    try:
+        return msgspec.json.decode(content)
+    except msgspec.DecodeError as failure:
+        return decode_all_numbers(Any, content, failure)
 
 
 def dump_json(document: Any) -> bytes:
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
+    return encode_text(json.dumps(document, ensure_ascii=False, separators=(",", ":")))
+
+
+def encode_text(text: str) -> bytes:
+    """Encodes JSON text as UTF-8. Python's escape for a lone surrogate is also valid in JSON."""
+    return text.encode(errors="backslashreplace")
 
 
 def split_object(data: bytes) -> dict[str, bytes]:
@@ -121,6 +152,9 @@ def split_object(data: bytes) -> dict[str, bytes]:
         decode_all_numbers(dict[str, Any], data, failure)
         parts = split_parts(data)
         return dict(zip(map(json.loads, parts[::2]), parts[1::2], strict=True))
+    except RecursionError:
+        check_depth(data)
+        raise
     return {name: bytes(content) for name, content in found.items()}
 
 
@@ -148,8 +182,8 @@ def join_items(items: list[bytes]) -> bytes:
 def split_items(content: bytes) -> list[bytes] | None:
     """Splits a JSON array into its serialized items.
 
-    Returns None if ``content`` isn't an array. If the array has a format marker (see
-    ``markers.py``), the marker is copied to each item.
+    Returns None if ``content`` isn't an array, or is too deep to parse. If the array has a format
+    marker (see ``markers.py``), the marker is copied to each item.
     """
     marker = marker_of(content)
     try:
@@ -158,9 +192,11 @@ def split_items(content: bytes) -> list[bytes] | None:
         try:
             if not isinstance(json.loads(content), list):
                 return None
-        except ValueError:
+        except (ValueError, RecursionError):
             return None
         items = split_parts(content)  # unlike msgspec, this accepts NaN
+    except RecursionError:
+        return None
     return items if marker is None else [add_marker(each, marker) for each in items]
 
 

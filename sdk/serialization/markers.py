@@ -16,7 +16,7 @@ from itertools import chain, islice
 from typing import Any
 
 from perdure.sdk.serialization.codec_interface import Ambiguous, Codec, Unreadable
-from perdure.sdk.serialization.round_trip import field_names
+from perdure.sdk.serialization.records import field_names
 
 BASE64 = b" \t"
 """The ``bytes`` in this value are in standard base64, as msgspec writes them."""

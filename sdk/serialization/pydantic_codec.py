@@ -1,6 +1,8 @@
 """The codec for pydantic models, and for other types that pydantic supports but msgspec doesn't."""
 
-from collections.abc import Iterator
+import json
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache, partial
 from itertools import islice
 from typing import Any, get_args, get_origin, get_type_hints
@@ -14,6 +16,7 @@ from perdure.sdk.serialization.constant_defaults import with_constant_defaults
 from perdure.sdk.serialization.json_text import dump_json, mark_items
 from perdure.sdk.serialization.markers import with_text_or_base64
 from perdure.sdk.serialization.memory_images import has_custom_output, take_image
+from perdure.sdk.serialization.nesting import check_depth
 from perdure.sdk.serialization.round_trip import check_names, make_record
 from perdure.sdk.serialization.schemas import (
     RELEASE,
@@ -25,6 +28,7 @@ from perdure.sdk.serialization.schemas import (
     read_all,
     read_iterators,
 )
+from perdure.sdk.serialization.surrogates import hide_in_keys, restore_in_keys
 from perdure.sdk.serialization.unions import is_ambiguous
 from perdure.sdk.serialization.unset_fields import mark_unset
 
@@ -41,6 +45,8 @@ _SECRET = "_serialize_secret"  # the name prefix of pydantic's functions that ma
 _IN_BASE64 = (
     'Give the model `model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")`'
 )
+_LOST_KEY = "\ufffd".encode() * 3  # what pydantic writes for a lone surrogate in a ``dict`` key
+_PARSED_DEPTH_MAX = 199  # pydantic's JSON parser accepts 200 levels
 _FIELDS = ("model-field", "typed-dict-field", "dataclass-field")
 _HOLDERS = ("definitions", "model", "dataclass", "custom-error", *_FIELDS)
 _ANY: Any = pydantic.TypeAdapter(Any, config=pydantic.ConfigDict(ser_json_inf_nan="constants"))
@@ -67,27 +73,33 @@ def _codec_of(adapter: Any) -> Codec:
 
     def decode(data: bytes) -> Any:
         try:
-            return adapter.validate_json(data or b"null", **_BY_NAME)
+            return _validate(adapter, data or b"null")
         except pydantic.ValidationError as failure:
             raise ValueError("; ".join(_describe_errors(failure))) from failure
 
     def contents(value: Any) -> Iterator[bytes]:
         if has_secret:
-            yield check_names(adapter.dump_json(value, warnings=False))
+            yield check_names(_dump(adapter, value))
             revealed = _reveal(adapter.dump_python(value, warnings=False, round_trip=True))
-            yield dump_json(_ANY.dump_python(revealed, mode="json"))
+            yield _dump_document(_ANY, revealed)
         for form in _FORMS:
-            content = adapter.dump_json(value, warnings=False, **form)
+            content = _dump(adapter, value, **form)
             yield content
             if b"null" in content:  # possibly in place of NaN or infinity
                 check_names(content)  # ``dump_python`` would hide duplicate keys
-                yield dump_json(adapter.dump_python(value, mode="json", warnings=False, **form))
+                yield _dump_document(adapter, value, **form)
 
     def write(value: Any) -> bytes:
         *_, content = islice(contents(value), 2)
         return content
 
-    to_json = partial(adapter.serializer.to_json, warnings=False)
+    def write_given(value: Any) -> bytes:
+        try:
+            return to_json(value, exclude_unset=True)
+        except pydantic_core.PydanticSerializationError:
+            return _dump(adapter, value, exclude_unset=True)
+
+    to_json: Callable[..., bytes] = partial(adapter.serializer.to_json, warnings=False)
     from_json = partial(adapter.validator.validate_json, **_BY_NAME)
     record = make_record(
         write if has_secret else to_json,
@@ -101,7 +113,7 @@ def _codec_of(adapter: Any) -> Codec:
     if not has_custom_output(adapter.core_schema):
         codec = codec._replace(take_image=take_image)
     if has_part(adapter.core_schema, _has_default):
-        codec = mark_unset(codec, partial(to_json, exclude_unset=True))
+        codec = mark_unset(codec, write_given)
         if not has_secret:
             codec = with_constant_defaults(codec, adapter.core_schema, to_json, from_json)
     if not has_part(adapter.core_schema, is_iterable):
@@ -110,6 +122,61 @@ def _codec_of(adapter: Any) -> Codec:
         record=lambda value: codec.record(read_iterators(value)),
         write=lambda value: codec.write(read_iterators(value)),
     )
+
+
+def _validate(adapter: Any, data: bytes) -> Any:
+    """Decodes JSON, even if pydantic's parser rejects its lone surrogates or its depth."""
+    try:
+        return adapter.validate_json(data, **_BY_NAME)
+    except pydantic.ValidationError as failure:
+        if failure.errors()[0]["type"] != "json_invalid" or failure.errors()[0]["loc"]:
+            raise
+        try:
+            document = json.loads(data.decode())
+        except (ValueError, RecursionError):
+            check_depth(data)
+            raise failure from None
+    # Strict mode would reject the JSON forms of values such as dates, now that they are parsed. Its
+    # rules for JSON are applied to a copy that the parser accepts instead.
+    adapter.validate_json(_simplify(document), **_BY_NAME)
+    return adapter.validate_python(document, strict=False, **_BY_NAME)
+
+
+def _simplify(document: Any) -> bytes:
+    """Serializes a document without lone surrogates or levels beyond the limit of pydantic."""
+
+    def cut(part: Any, levels: int) -> Any:
+        if isinstance(part, list):
+            return [cut(each, levels - 1) for each in part] if levels else []
+        if isinstance(part, dict):
+            return {key: cut(each, levels - 1) for key, each in part.items()} if levels else {}
+        return part
+
+    return json.dumps(cut(document, _PARSED_DEPTH_MAX), ensure_ascii=False).encode(errors="replace")
+
+
+def _dump(adapter: Any, value: Any, **form: bool) -> bytes:
+    """Serializes a value with pydantic's own JSON writer, unless it has lone surrogates."""
+    try:
+        content: bytes = adapter.dump_json(value, warnings=False, **form)
+    except pydantic_core.PydanticSerializationError as failure:
+        if "surrogates" not in str(failure):
+            raise
+    else:
+        if _LOST_KEY not in content or hide_in_keys(value) is value:
+            return content
+    return _dump_document(adapter, value, **form)
+
+
+def _dump_document(adapter: Any, value: Any, **form: bool) -> bytes:
+    """Serializes a value with Python's JSON writer, which preserves NaN and lone surrogates."""
+    with suppress(UnicodeEncodeError, pydantic_core.PydanticSerializationError):
+        content = dump_json(adapter.dump_python(value, mode="json", warnings=False, **form))
+        if _LOST_KEY not in content:
+            return content
+    hidden = hide_in_keys(value)
+    document = adapter.dump_python(hidden, mode="json", warnings=False, **form)
+    return dump_json(document if hidden is value else restore_in_keys(document))
 
 
 def _with_bytes(hint: Any, codec: Codec) -> Codec:
@@ -191,7 +258,7 @@ def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
     try:
         yield from contents
     except pydantic_core.PydanticSerializationError as failure:
-        if "utf-8" not in str(failure) or "surrogates" in str(failure):
+        if "utf-8" not in str(failure):
             raise
         raise ValueError(
             f"pydantic serializes bytes as text, but these are not valid UTF-8. {_IN_BASE64}"

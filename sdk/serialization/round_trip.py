@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,6 +16,8 @@ import msgspec
 from perdure.sdk import strict_mode
 from perdure.sdk.serialization.codec_interface import Ambiguous, Unreadable, Untyped
 from perdure.sdk.serialization.custom_types import find_custom_type
+from perdure.sdk.serialization.records import field_names
+from perdure.sdk.serialization.surrogates import ESCAPE, join_pairs
 
 _JSON = (str, int, float, bool, list, dict, type(None))
 _SEQUENCES = (list, tuple, deque)
@@ -117,6 +118,7 @@ def check_same(
       Strict mode, which is used in development and tests, rejects this.
     - A value may be converted to its declared type (a string becomes a date).
     - A sequence may become another kind of sequence (a tuple becomes a list).
+    - Two adjacent halves of an emoji become the whole emoji.
 
     No difference is allowed if the annotation includes both the old and the new type, as
     ``date | str`` does. ``has_both`` must return True for such a difference.
@@ -129,6 +131,8 @@ def check_same(
     except ValueError as failure:
         raise Unreadable(str(failure), content) from failure
     check_names(content)
+    if ESCAPE.search(content):
+        value = join_pairs(value)
     for lost in find_differences(value, found):
         if isinstance(lost.was, Iterator) and isinstance(lost.now, list):
             # pydantic accepts an iterator for a list, but an earlier attempt has exhausted it.
@@ -175,7 +179,7 @@ def check_names(content: bytes) -> bytes:
         if _ENCODE(_DECODE(content)) == content:
             return content
     except msgspec.DecodeError:
-        pass  # msgspec rejects NaN, so use the slow path
+        pass  # msgspec rejects NaN and lone surrogates, so use the slow path
     json.loads(content, object_pairs_hook=_check_pairs)
     return content
 
@@ -215,20 +219,6 @@ def pair_parts(was: Any, now: Any) -> Iterable[tuple[Any, Any, str]] | None:
     if names is None:
         return None
     return [(getattr(was, name, None), getattr(now, name, None), f".{name}") for name in names]
-
-
-@lru_cache(maxsize=4096)
-def field_names(kind: Any) -> tuple[str, ...] | None:
-    """Returns the field names of a dataclass, msgspec struct, pydantic model or attrs class.
-
-    Returns None for any other type.
-    """
-    if hasattr(kind, "__pydantic_extra__"):  # a model, which may have fields that aren't declared
-        return (*kind.model_fields, "__pydantic_extra__")
-    if hasattr(kind, "__attrs_attrs__"):
-        return tuple(each.name for each in kind.__attrs_attrs__)
-    names = getattr(kind, "__dataclass_fields__", getattr(kind, "__struct_fields__", None))
-    return None if names is None else tuple(names)
 
 
 def _describe(was: str, now: str) -> str:

@@ -32,7 +32,7 @@ from pydantic_core.core_schema import (
 
 from perdure.sdk.serialization.custom_types import find_custom_type, has_custom_type
 from perdure.sdk.serialization.hints import LostField, inherited_types, variables_of
-from perdure.sdk.serialization.round_trip import field_names
+from perdure.sdk.serialization.records import field_names
 
 RELEASE = tuple(map(int, VERSION.split(".")[:2]))
 """The major and minor version of pydantic."""

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Optional, get_type_hints
 
 import msgspec
 
+from perdure.core.limits import INPUT_DEPTH_MAX
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.mistakes import log_warning
@@ -32,8 +33,10 @@ from perdure.sdk.serialization.codec_interface import (
 )
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import copy_value
+from perdure.sdk.serialization.discriminators import discriminating_codec
 from perdure.sdk.serialization.hints import annotations_of, has_forward_reference, is_deferred
 from perdure.sdk.serialization.json_text import split_object
+from perdure.sdk.serialization.nesting import check_depth
 from perdure.sdk.serialization.signature_advice import (
     advise_on_type,
     warn_of_context,
@@ -120,6 +123,15 @@ class Signature(NamedTuple):
             return failure.content  # let the handler decide: it may run a different version
         except (TypeError, ValueError) as failure:
             raise TypeError(f"the argument {name} can't be serialized: {failure}") from failure
+
+    def check_depth(self, payload: bytes) -> None:
+        """Rejects a payload that might decode, but is too deep to be stored or passed to a step.
+
+        Raises:
+            TerminalError: The payload is nested too deeply.
+        """
+        if len(payload) > INPUT_DEPTH_MAX and self.content_type == JSON:
+            checked("the body", partial(check_depth, payload))
 
     def decode(self, payload: bytes) -> dict[str, Any]:
         """Deserializes a call's payload into keyword arguments for the handler.
@@ -213,6 +225,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     """
     signature = inspect.signature(function)
     hints = get_type_hints(function, localns=_NO_LOCALS)
+    annotated = get_type_hints(function, localns=_NO_LOCALS, include_extras=True)
     if skips_self and not signature.parameters:
         where = f"{function.__qualname__} ({describe_function(function)})"
         raise TypeError(f"{where} is a method, so its first parameter must be self")
@@ -238,12 +251,17 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         hint = hints.get(each.name, Any)
         if each.default is None and hint is not Any and (hint is not bytes or len(found) > 1):
             hints[each.name] = Optional[hint]  # noqa: UP045  # a default of None implies Optional
+            annotated[each.name] = Optional[annotated[each.name]]  # noqa: UP045
+
+    def find_codec(name: str, use: Use) -> Codec:
+        return discriminating_codec(hints.get(name, signature.empty), annotated.get(name), use)
+
     arguments, use = dict[str, Codec](), Use.VALUE if len(found) == 1 else Use.FIELD
     for each in found:
         with explaining_type(function, each.name):
-            arguments[each.name] = codec_for(hints.get(each.name, each.empty), use)
+            arguments[each.name] = find_codec(each.name, use)
     with explaining_type(function, "the result"):
-        result = codec_for(hints.get("return", inspect.Parameter.empty), Use.HANDLER_RESULT)
+        result = find_codec("return", Use.HANDLER_RESULT)
     if result.has_secret:
         raise TypeError(
             f"{function.__qualname__} ({describe_function(function)}) returns a secret such as a "
@@ -297,8 +315,23 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
         ) from error
 
 
-def result_type(function: Callable[..., Any]) -> Any:
+def step_result_codec(function: Callable[..., Any]) -> Codec:
+    """Returns the codec for a step function's return type.
+
+    Raises:
+        NameError: The return annotation refers to a name that isn't defined yet.
+        TypeError: The type is not serializable.
+    """
+    hint, annotated = result_type(function), result_type(function, is_annotated=True)
+    if hint == annotated:  # the codec then applies all of the metadata
+        return codec_for(hint, Use.STEP_RESULT)
+    return discriminating_codec(hint, annotated, Use.STEP_RESULT)
+
+
+def result_type(function: Callable[..., Any], *, is_annotated: bool = False) -> Any:
     """Returns a step function's return type, without evaluating its parameter annotations.
+
+    An annotation that is entirely a string loses its metadata, unless ``is_annotated`` is true.
 
     Raises:
         NameError: The return annotation refers to a name that isn't defined yet.
@@ -312,7 +345,8 @@ def result_type(function: Callable[..., Any]) -> Any:
     names = getattr(inspect.unwrap(function), "__globals__", {})
     holder = SimpleNamespace(__annotations__={"return": hint})
     try:
-        found = get_type_hints(holder, names, _NO_LOCALS, include_extras=not isinstance(hint, str))
+        has_metadata = is_annotated or not isinstance(hint, str)
+        found = get_type_hints(holder, names, _NO_LOCALS, include_extras=has_metadata)
     except (AttributeError, TypeError) as error:
         raise NameError(hint) from error
     return found["return"]

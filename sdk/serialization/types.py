@@ -34,13 +34,17 @@ from perdure.sdk.serialization.hints import (
     is_pydantic_type,
     types_of_fields,
 )
-from perdure.sdk.serialization.json_text import decode_all_numbers, to_builtin, with_all_numbers
-from perdure.sdk.serialization.markers import BASE64, NONE, may_have_bytes, with_marker
-from perdure.sdk.serialization.round_trip import (
-    Difference,
-    field_names,
-    make_record,
+from perdure.sdk.serialization.json_text import (
+    decode_all_numbers,
+    make_encoder,
+    to_builtin,
+    with_all_numbers,
 )
+from perdure.sdk.serialization.markers import BASE64, NONE, may_have_bytes, with_marker
+from perdure.sdk.serialization.nesting import check_depth
+from perdure.sdk.serialization.records import field_names
+from perdure.sdk.serialization.round_trip import Difference, make_record
+from perdure.sdk.serialization.surrogates import encode_escaped
 
 _MISSING: Any = inspect.Parameter.empty
 _PLAIN = (int, str, bool, float, type(None))
@@ -125,7 +129,10 @@ def _json_codec(hint: Any) -> Codec:
     has_unions = has_part(hint, has_union_keys, types_of_fields)
 
     def write(value: Any) -> bytes:
-        content = as_json(value)
+        try:
+            content = as_json(value)
+        except UnicodeEncodeError:
+            content = encode_escaped(value, to_builtin)
         return with_all_numbers(value, content) if b"null" in content else content
 
     def decode(data: bytes) -> Any:
@@ -138,6 +145,9 @@ def _json_codec(hint: Any) -> Codec:
             raise ValueError(str(failure)) from failure
         except msgspec.DecodeError as failure:
             found = decode_all_numbers(hint, data, failure)
+        except RecursionError:
+            check_depth(data)
+            raise
         return with_defaults(found) if has_defaults else found
 
     def has_both(lost: Difference) -> bool:  # for example, a dict with ``int | str`` keys
@@ -146,7 +156,8 @@ def _json_codec(hint: Any) -> Codec:
     schema = partial(json_schema, hint)
     record = make_record(write, decoder.decode, lambda value: [write(value)], decode, has_both)
     if hint in (int, str, bool):  # float is excluded because of NaN
-        return Codec(record, decode, JSON, schema, as_json, is_frozen=True, plain=hint)
+        write_plain = make_encoder(to_builtin) if hint is str else as_json
+        return Codec(record, decode, JSON, schema, write_plain, is_frozen=True, plain=hint)
     return Codec(record, decode, JSON, schema, write, is_frozen=hint is float)
 
 

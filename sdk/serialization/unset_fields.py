@@ -11,12 +11,13 @@ from functools import lru_cache
 from typing import Any
 
 from perdure.sdk.serialization.codec_interface import Codec
+from perdure.sdk.serialization.json_text import encode_text
 from perdure.sdk.serialization.markers import UNSET_FIELD
-from perdure.sdk.serialization.round_trip import field_names
+from perdure.sdk.serialization.records import field_names
 
-# The marker for unset fields in parsed JSON. It is unambiguous because pydantic never writes a lone
-# surrogate.
-_UNSET = "\ud800"
+# The marker for unset fields in parsed JSON. It is unambiguous because a parser would have joined
+# these two surrogates into one character.
+_UNSET = "\ud800\udc00"
 _ENCODE = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
@@ -52,7 +53,7 @@ def add_marks(value: Any, content: bytes) -> bytes:
         for key in [*written]:  # reinsert every key, to preserve the order
             is_unset = key in names and names[key] not in given
             written[key + _UNSET if is_unset else key] = written.pop(key)
-    return _ENCODE(document).replace(f'{_UNSET}":', UNSET_FIELD.decode()).encode()
+    return encode_text(_ENCODE(document).replace(f'{_UNSET}":', UNSET_FIELD.decode()))
 
 
 def without_marks(content: bytes) -> bytes:

@@ -12,7 +12,7 @@ import msgspec
 
 from perdure.sdk.serialization.codec_interface import Codec, Untyped
 from perdure.sdk.serialization.hints import members_of
-from perdure.sdk.serialization.json_text import to_builtin
+from perdure.sdk.serialization.json_text import make_encoder, to_builtin
 from perdure.sdk.serialization.markers import BASE64, NONE, URL_SAFE, add_marker
 from perdure.sdk.serialization.round_trip import check_names
 from perdure.sdk.serialization.types import type_codec
@@ -22,7 +22,7 @@ _SIMPLE = (str, int, bool)
 _PLAIN = (bytes, bytearray)
 _CONTAINERS = (list, tuple, dict, set, frozenset)
 _ANY = type_codec(Any)
-_ENCODE = msgspec.json.Encoder().encode
+_ENCODE = make_encoder()
 
 
 def encode_untyped(value: Any) -> bytes:
@@ -77,7 +77,7 @@ def _to_plain_json(value: Any) -> Any:
         return json.loads(codec.encode(value))  # unlike msgspec, ``json`` accepts NaN
 
 
-_ENCODE_ALL = msgspec.json.Encoder(enc_hook=_to_plain_json).encode
+_ENCODE_ALL = make_encoder(_to_plain_json)
 
 
 def signal_codec(hint: Any) -> Codec:

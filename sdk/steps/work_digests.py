@@ -14,7 +14,7 @@ import msgspec
 
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.serialization.copies import is_copied
-from perdure.sdk.serialization.round_trip import field_names
+from perdure.sdk.serialization.records import field_names
 
 _DIGEST_BYTES = 8
 

@@ -12,7 +12,6 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-import msgspec
 from asgiref.sync import sync_to_async
 
 from perdure.core.clock import SystemClock, sleep
@@ -39,6 +38,7 @@ from perdure.sdk.client.sync_client import (
 from perdure.sdk.errors import OutsideStep, TerminalError
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.steps.once.django import check_message
 
 T = TypeVar("T")
@@ -139,7 +139,7 @@ class DjangoClient(Client):
             return (self.payloads.decode_text(message.body.decode()),)
         content = self.payloads.decode(message.body)
         try:
-            return (msgspec.json.decode(content or b"null"),)
+            return (load_json(content or b"null"),)
         except ValueError:  # bytes are sent as they are
             return (content,)
 
