@@ -381,21 +381,8 @@ class Client:
             return await self._lookup_unique(handler, unique, scope, host)
         declared, key = target_of(handler)
         service = declared.service_name
-        if declared.kind == "WORKFLOW":
-            target = {"target": "workflow", "workflowName": service, "workflowKey": key}
-        elif declared.options.unique is not None and key is None and not scope:
-            raise TypeError(
-                f"{declared!r} has a unique key, so its invocations can't be looked up by "
-                "idempotency key. Pass unique= instead, or repeat the call with the same keys"
-            )
-        elif idempotency_key:
-            target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
-            target |= {"service": service, "handler": declared.name, "key": key}
-        else:
-            raise TypeError(
-                f"{declared!r} doesn't start a workflow, so pass idempotency_key= or unique="
-            )
-        started = self.invocation(handler, await self._lookup_id({**target, "scope": scope}))
+        target = _describe_target(declared, key, idempotency_key, scope)
+        started = self.invocation(handler, await self._lookup_id(target))
         try:
             await started.status()  # the id is derived from the key, even if it was never used
         except TerminalError as error:
@@ -928,3 +915,25 @@ def _format_path(service: str, key: str | None, handler: str, verb: str, scope: 
 @lru_cache
 def _quote_name(name: str) -> str:
     return quote(name, safe="")
+
+
+def _describe_target(
+    declared: Handler[..., Any], key: str | None, idempotency_key: str | None, scope: str | None
+) -> dict[str, str | None]:
+    """Returns the body of a request for the ID of a workflow or an idempotent call."""
+    service = declared.service_name
+    if declared.kind == "WORKFLOW":
+        target = {"target": "workflow", "workflowName": service, "workflowKey": key}
+    elif declared.options.unique is not None and key is None and not scope:
+        raise TypeError(
+            f"{declared!r} has a unique key, so its invocations can't be looked up by "
+            "idempotency key. Pass unique= instead, or repeat the call with the same keys"
+        )
+    elif idempotency_key:
+        target = {"target": "idempotentInvocation", "idempotencyKey": idempotency_key}
+        target |= {"service": service, "handler": declared.name, "key": key}
+    else:
+        raise TypeError(
+            f"{declared!r} doesn't start a workflow, so pass idempotency_key= or unique="
+        )
+    return {**target, "scope": scope}
