@@ -132,7 +132,6 @@ class AttemptStream:
     __slots__ = (
         "__weakref__",
         "_asked_to_end_at",
-        "_has_response",
         "_has_steps",
         "_held_bytes",
         "_held_effects",
@@ -158,6 +157,7 @@ class AttemptStream:
         "_unfinished_bytes",
         "_worker_seen_at",
         "delivered",
+        "has_response",
         "is_busy",
         "last_activity",
         "number",
@@ -221,7 +221,7 @@ class AttemptStream:
         self.worker = ""  # the worker that the attempt must go to or, later, that it went to
         self._has_steps = False  # its worker has reported a running step
         self._worker_seen_at = 0.0
-        self._has_response = False
+        self.has_response = False
         self._is_suspending_early = False  # the request was ended before the inactivity timeout
         self._resolver = _make_resolver(session, row.spec, route)
         if (tracer := session.ports.tracer) is not None:
@@ -339,7 +339,7 @@ class AttemptStream:
     def can_suspend(self) -> bool:
         """True if the handler is idle and waiting, with nothing left to receive from this node."""
         return (
-            self._has_response
+            self.has_response
             and self.protocol.can_suspend
             and self.protocol.cursor >= self._journal_length
             and not (self._in_flight or self._held_effects or self._unfinished_bytes)
@@ -524,7 +524,7 @@ class AttemptStream:
 
     @_guarded
     def on_response(self, status: int, headers: Headers) -> None:
-        self._has_response = True
+        self.has_response = True
         self._mark_active()
         self._limiter.add_response_time(self.last_activity - self._opened)
         self.session.ports.attempt_stats.add_response(status)

@@ -94,7 +94,7 @@ from perdure.node.invoker.session_states import (
     Wait,
 )
 from perdure.node.invoker.session_statistics import SessionStatistics, label_text, statistics_of
-from perdure.node.invoker.start_checks import StartCheck, find_pools_to_ask
+from perdure.node.invoker.start_checks import StartCheck, find_pools_to_ask, watch_worker
 from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.step_starts import Reservations
 from perdure.node.invoker.unstarted import KnownStarts
@@ -435,6 +435,8 @@ class InvocationSession:
             worker = attempt.find_worker()
             running.worker_slot = plan.slots, worker
             plan.slots.on_start(worker, self, self.handler)
+            if row.spec.flow is not None:
+                watch_worker(running, self.ports.store, row)
 
     def _count_start(self) -> None:
         self.attempt_count += 1

@@ -9,7 +9,7 @@ Each state owns what it needs: a wait has the timer or queue entry that will wak
 """
 
 import asyncio
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Protocol
 
 import msgspec
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from perdure.node.invoker.attempt_protocol import Failed
     from perdure.node.invoker.attempt_stream import AttemptStream
     from perdure.node.invoker.retry_permits import RetryPermits
-    from perdure.node.invoker.start_checks import StartCheck
     from perdure.node.invoker.worker_slots import DeploymentSlots
 
 
@@ -38,10 +37,14 @@ class Running(msgspec.Struct):
     # The failure of a step that the worker is retrying.
     step_failure: StepFailure | None = None
     step_failed_at_ms: int = 0
+    # Checks whether the worker has acknowledged the attempt, if that is rate-limited.
+    silence: asyncio.TimerHandle | None = None
 
     def close(self, end: AttemptEnd, last_failure: "Failed | None") -> None:
         """Releases the attempt's resources, and reports its end to metrics and traces."""
         attempt, ports = self.attempt, self.attempt.session.ports
+        if self.silence is not None:
+            self.silence.cancel()
         try:
             if self.permits is not None:
                 self.permits.close()
@@ -89,10 +92,18 @@ class BackingOff(_Idle, frozen=True):
         self.timer.cancel()
 
 
+class PendingCheck(Protocol):
+    """The part of a ``StartCheck`` that is used while its session waits."""
+
+    def on_answer(self, pool: str, is_allowed: bool) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class AwaitingRate(_Idle, frozen=True):
     """Waiting to learn whether the rate limits allow a late start. A worker's slot is held."""
 
-    check: "StartCheck"
+    check: PendingCheck
 
     def cancel(self) -> None:
         self.check.close()

@@ -4,6 +4,7 @@ The worker's slot is held while the pools answer. Otherwise, other work would ta
 time, and the invocation could starve.
 """
 
+import asyncio
 from collections.abc import Callable
 
 from perdure.core.limits import LATE_START_MS
@@ -11,12 +12,13 @@ from perdure.core.timer import Timer
 from perdure.engine.commands.apply_version import LATE_STARTS
 from perdure.engine.commands.effects import RequestStart
 from perdure.engine.pools.late_starts import is_unstarted
-from perdure.engine.pools.rules import has_rate_limit
+from perdure.engine.pools.rules import has_rate_limit, is_rate_limited
 from perdure.engine.tables.invocations import Invoked
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import innermost_pools
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.invoker.interfaces import Session
+from perdure.node.invoker.session_states import Running
 from perdure.node.invoker.worker_slots import DeploymentSlots
 
 # No answer counts as a refusal after this long, which is enough for a failover of the pool's home.
@@ -36,6 +38,24 @@ def find_pools_to_ask(
     if row.progress.cancellation is not None or not is_unstarted(row):
         return []
     return [pool for pool in innermost_pools(flow) if has_rate_limit(store.ruleset, pool)]
+
+
+def watch_worker(running: Running, store: PartitionStore, row: Invoked) -> None:
+    """Treats a worker as full if it doesn't acknowledge a rate-limited attempt in time.
+
+    A worker that is frozen or has vanished still seems to have free slots. It would receive every
+    call on time, and they would all start together when it recovers or is replaced.
+    """
+    flow, attempt = row.spec.flow, running.attempt
+    if running.worker_slot is None or flow is None or not is_rate_limited(store.ruleset, flow):
+        return
+    slots, worker = running.worker_slot
+
+    def check() -> None:
+        if not attempt.has_response:
+            slots.on_refused(worker, row.spec.target.handler_name())
+
+    running.silence = asyncio.get_running_loop().call_later(LATE_START_MS / 1000, check)
 
 
 class StartCheck:

@@ -160,7 +160,8 @@ class DeploymentSlots:
     def on_refused(self, worker: str, handler: str) -> None:
         """Records that a worker has no free slot for ``handler``.
 
-        Call this when the worker refuses a reservation.
+        Call this when the worker refuses a reservation, or doesn't respond. Its next offer applies
+        as usual.
         """
         if (credit := self.workers.get(worker)) is not None and credit.free is not None:
             credit.set_offers(credit.free | {handler: 0})

@@ -8,6 +8,7 @@ from itertools import pairwise
 
 import pytest
 from tests.simulation.harness.product.cluster import Cluster
+from tests.simulation.harness.product.manifests import restarted
 from tests.simulation.harness.product.single_node import SingleNode
 
 from perdure import App, Object, Pool, Service, TerminalError, handler, step
@@ -135,6 +136,26 @@ def test_backlog_starts_at_the_rate_after_a_busy_worker(make_backend):
     play(provider, scenario, make_backend)
     # Each of a cluster's nodes sends calls to the worker until it learns that the worker is full.
     assert provider.busiest_second() <= (4 if make_backend is SingleNode else 10)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["recovers", "is replaced"])
+def test_backlog_starts_at_the_rate_after_a_silent_worker(is_replaced):
+    provider = Provider(Pool("provider", rate="2/s"))
+
+    async def scenario(backend, client):
+        await client.call(provider.occupy, 0)
+        backend.sockets.cut.add("worker-0")
+        runs = [await client.send(provider.fetch, n) for n in range(24)]
+        await asyncio.sleep(12)
+        if is_replaced:
+            backend.kill_workers()
+            await backend.deploy(restarted(provider.app), "second")
+        else:
+            backend.sockets.reconnect("worker-0")
+        await finish(runs)
+
+    play(provider, scenario)
+    assert provider.busiest_second() <= 5
 
 
 @pytest.mark.parametrize("kind", ["shared", "two pools", "scope", "object"])
