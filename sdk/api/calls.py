@@ -273,12 +273,12 @@ class CallOptions(Generic[P, R]):
             attempt.observer.on_call("call", called, self._key, args, kwargs)
         journal = attempt.journal
         id_completion, completion = journal.next_completion(), journal.next_completion()
+        command = commands.call(request, id_completion=id_completion, completion=completion)
         made: Call[R] = Call(attempt, id_completion, completion)
         read = partial(read_declared, made, reader, reader.signature.result)
         if attempt.payloads.codec is not None:
             read = partial(read, payloads=payloads_of(self._handler, attempt.payloads))
         attempt.expect_into(made, read)
-        command = commands.call(request, id_completion=id_completion, completion=completion)
         if (sagas := attempt.loop.sagas) is not None:
             sagas.abandoned.note_operation((self._handler.name, self._key, args, kwargs))
             command = sagas.mark(command)
@@ -309,10 +309,10 @@ class CallOptions(Generic[P, R]):
         elif self._delay:
             due_ms = attempt.clock.now_ms() + round(self._delay * 1000)
         completion = attempt.journal.next_completion()
+        command = commands.send(request, id_completion=completion, due_ms=due_ms)
         identity = attempt.expect(completion, lambda found: found.content.decode())
         payloads = payloads_of(self._handler, attempt.payloads)
         sent: Sent[R] = Sent(attempt, identity, reader.signature.result, payloads)
-        command = commands.send(request, id_completion=completion, due_ms=due_ms)
         if (sagas := attempt.loop.sagas) is not None:
             command = sagas.mark(command)
         attempt.journal.add(commands.with_digest(command, attempt.signals_digest))

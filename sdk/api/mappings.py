@@ -67,8 +67,9 @@ class Entries(Generic[T]):
         journal = self._attempt.journal
         self._attempt.check_open()
         completion = journal.next_completion()
+        request = commands.lazy_get(completion, self._prefix + key)
         future = self._attempt.expect(completion, read_state)
-        journal.add(commands.lazy_get(completion, self._prefix + key))
+        journal.add(request)
         command = journal.last_command
         content = await future
         if self._states is not None:

@@ -414,7 +414,7 @@ def _encode_request(request: Request, fields: _RequestFields, due: bytes = b"") 
     if options != _NO_OPTIONS:
         for field, option in zip(fields.options, options, strict=True):
             if option is not None:
-                encoded += wire.data(field, option.encode())
+                encoded += wire.data(field, wire.encode_name(option))
     return encoded
 
 
@@ -424,7 +424,7 @@ def _encode_target(service: str, handler: str) -> bytes:
 
 
 def signal(target: str, name: str, result: bytes | Failure) -> Command:
-    payload = wire.text(COMMAND_SUBJECT, target) + wire.data(SIGNAL_NAME, name.encode())
+    payload = wire.text(COMMAND_SUBJECT, target) + wire.data(SIGNAL_NAME, wire.encode_name(name))
     content = _encode_result(result, wire.VALUE, wire.FAILURE)
     return Command(MessageType.SEND_SIGNAL_COMMAND, payload + content)
 
@@ -457,7 +457,8 @@ def read_eager_get(command: Command) -> bytes | None:
 
 
 def lazy_get(completion: int, key: str) -> Command:
-    payload = wire.data(COMMAND_SUBJECT, key.encode()) + wire.number(COMMAND_RESULT_ID, completion)
+    subject = wire.data(COMMAND_SUBJECT, wire.encode_name(key))
+    payload = subject + wire.number(COMMAND_RESULT_ID, completion)
     return Command(MessageType.GET_LAZY_STATE_COMMAND, payload)
 
 
@@ -468,12 +469,15 @@ def list_keys(completion: int, prefix: str) -> Command:
 
 
 def set_state(key: str, content: bytes) -> Command:
-    payload = wire.data(COMMAND_SUBJECT, key.encode()) + wire.value(SET_STATE_VALUE, content)
+    subject = wire.data(COMMAND_SUBJECT, wire.encode_name(key))
+    payload = subject + wire.value(SET_STATE_VALUE, content)
     return Command(MessageType.SET_STATE_COMMAND, payload)
 
 
 def clear_state(key: str) -> Command:
-    return Command(MessageType.CLEAR_STATE_COMMAND, wire.data(COMMAND_SUBJECT, key.encode()))
+    return Command(
+        MessageType.CLEAR_STATE_COMMAND, wire.data(COMMAND_SUBJECT, wire.encode_name(key))
+    )
 
 
 def clear_all() -> Command:

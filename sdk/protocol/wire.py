@@ -9,7 +9,7 @@ from typing import Any
 
 from perdure.core.limits import MIB
 from perdure.proto.varints import encode_varint, read_varint
-from perdure.sdk.errors import Failure
+from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.protocol.field_numbers import (
     ACK_COMPLETION_ID,
     FAILURE_CODE,
@@ -60,7 +60,23 @@ def data(field: int, value: bytes) -> bytes:
 
 def text(field: int, value: str) -> bytes:
     """Encodes a string field, omitting it if the string is empty."""
-    return data(field, value.encode()) if value else b""
+    return data(field, encode_name(value)) if value else b""
+
+
+def encode_name(name: str) -> bytes:
+    """Encodes a key, name or header as UTF-8.
+
+    Raises:
+        TerminalError: It contains a lone surrogate, so every retry would fail in the same way.
+    """
+    try:
+        return name.encode()
+    except UnicodeEncodeError as error:
+        message = (
+            "a key, name or header can't contain a lone surrogate, such as half of an emoji. "
+            'Remove it with text.encode(errors="replace").decode()'
+        )
+        raise TerminalError(message, code=400) from error
 
 
 def value(field: int, content: bytes) -> bytes:
@@ -97,7 +113,7 @@ def _escape(value: str) -> bytes:
 def headers(field: int, pairs: Mapping[str, str]) -> bytes:
     """Encodes a repeated ``Header`` field."""
     return b"".join(
-        data(field, data(PAIR_KEY, name.encode()) + data(PAIR_VALUE, entry.encode()))
+        data(field, data(PAIR_KEY, encode_name(name)) + data(PAIR_VALUE, encode_name(entry)))
         for name, entry in pairs.items()
     )
 

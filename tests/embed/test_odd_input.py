@@ -92,6 +92,27 @@ class OddInbox(Object, elsewhere=True):
         return await perdure.signal("text", str)
 
     @handler
+    async def use_as_key(self, use: str, key: str) -> int:
+        try:
+            match use:
+                case "set":
+                    self.by_name[key] = {}
+                case "get":
+                    await self.by_name.get(key)
+                case "delete":
+                    del self.by_name[key]
+                case "object":
+                    await OddInbox(key).type("")
+                case "call":
+                    await repeat.using(idempotency_key=key)(1, 1)
+                case "send":
+                    repeat.using(headers={"x-name": key}).send(1, 1)
+        except TerminalError as error:
+            await asyncio.sleep(3600)  # the handler can carry on, even after a replay
+            return error.code
+        return 200
+
+    @handler
     async def type(self, text: str) -> str:
         self.draft += text
         return self.draft
@@ -134,6 +155,12 @@ def test_default_is_recorded_under_a_key_with_half_an_emoji(
     durable: Durable, client: perdure.SyncClient
 ) -> None:
     assert durable.run(name_drafts, {HALF: {}}).result == [HALF]
+
+
+@pytest.mark.parametrize("use", ["set", "get", "delete", "object", "call", "send"])
+@pytest.mark.parametrize(("key", "code"), [(HALF, 400), ("café", 200)], ids=["half", "valid"])
+def test_half_an_emoji_in_a_key_is_a_terminal_error(durable, client, use, key, code):
+    assert durable.run(OddInbox("a").use_as_key, use, key).result == code
 
 
 def test_halves_from_two_calls_are_joined(client: perdure.SyncClient) -> None:
