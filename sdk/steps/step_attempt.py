@@ -87,6 +87,7 @@ class StepAttempt(CurrentStep):
     # Class-level defaults, which most attempts never change.
     is_committing = False
     may_have_succeeded = False  # the function has returned, or its process hasn't said otherwise
+    has_failed_in_saga = False  # a compensation may follow, as it may after a stop
     is_waiting_for_jobs = False  # the function has stopped, but its thread pool jobs haven't
     logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     on_close: "Callable[[StepAttempt], None] | None" = None
@@ -258,15 +259,17 @@ class StepAttempt(CurrentStep):
         return True
 
     async def wait_for_jobs(self) -> None:
-        """Waits for a stopped function's thread pool jobs, for the rest of ``stop_grace``."""
+        """Waits for the function's thread pool jobs, for the rest of ``stop_grace``."""
         self.is_waiting_for_jobs = True
-        elapsed_s = self.handler_attempt.clock.monotonic() - self._stopped_at
+        elapsed_s = max(self.handler_attempt.clock.monotonic() - self._stopped_at, 0)
         await self._jobs.wait(self.stop_grace_s - elapsed_s)
 
     @property
     def _must_wait_for_jobs(self) -> bool:
-        is_stopping = self._error is not None and not (self.is_left_running or self._is_over)
-        return is_stopping and self._execution.waits_for_jobs
+        if self.is_left_running or self._is_over:
+            return False
+        is_stopping = self._error is not None
+        return self._execution.waits_for_jobs if is_stopping else self.has_failed_in_saga
 
     def withdraw(self) -> None:
         """Cancels a function that is still waiting for a thread.

@@ -706,6 +706,9 @@ class StepExecution:
                 self._handler_attempt.steps.hooks.on_attempt(self._start.name, self.name)
             try:
                 return await run_attempt(self.call, attempt, early)
+            except Exception:  # bulkhead: raised again after the wait
+                attempt.has_failed_in_saga = self._is_in_saga
+                raise
             finally:
                 if attempt._jobs:
                     await self._wait_for_jobs(attempt)

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import anyio.to_thread
 import pytest
@@ -141,6 +141,32 @@ def test_compensation_waits_for_a_job(service, payments, caplog, pool):
         payments.cancel(engine, buy)
     assert payments.events == ["charged", "refunded"]
     assert "kept running" not in caplog.text
+
+
+@pytest.mark.parametrize("case", ["fails in a saga", "returns in a saga", "fails elsewhere"])
+def test_only_a_failure_in_a_saga_waits_after_a_timeout_inside_the_step(service, payments, case):
+    payments.is_stuck = case != "fails in a saga"
+
+    def block():
+        payments.released.wait(_WAIT_S if payments.is_stuck else _OVERTAKE_S)
+        payments.events.append("charged")
+
+    @step(retry=_ONCE, stop_grace=600)
+    async def charge() -> None:
+        with suppress(TimeoutError) if case == "returns in a saga" else nullcontext():
+            await asyncio.wait_for(asyncio.shield(asyncio.to_thread(block)), _SOON_S)
+
+    @service.handler
+    async def buy() -> None:
+        with suppress(StepFailed):
+            async with nullcontext() if case == "fails elsewhere" else Saga():
+                await charge()
+        await payments.refund()
+
+    with Embedded(None, service) as engine:
+        engine.call(buy)
+        wait_for(lambda: len(payments.events) == 2)
+    assert payments.events[0] == ("refunded" if payments.is_stuck else "charged")
 
 
 @each_way_to_stop
