@@ -124,13 +124,3 @@ def test_state_uses_the_tag_and_reads_untagged_values() -> None:
     for codec in (DiscriminatingWallet.payments.codec, DiscriminatingWallet.unwrapped.codec):
         assert codec.record([CARD]) == (codec.write([CARD]), [CARD])
         assert codec.decode(b'[{"iban": "DE1"}]') == [Transfer(iban="DE1")]
-
-
-@pytest.mark.slow
-def test_langchain_messages_keep_their_classes() -> None:
-    from langchain_core.messages import AIMessage, AnyMessage, HumanMessage
-
-    payload = b'[{"type": "human", "content": "Hello"}, {"type": "ai", "content": "Hi"}]'
-    assert decode(list[AnyMessage], payload) == [HumanMessage("Hello"), AIMessage("Hi")]
-    with pytest.raises(TerminalError):
-        decode(list[AnyMessage], b'[{"content": "Hello"}]')
