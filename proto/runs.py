@@ -48,6 +48,9 @@ RELOAD_STATE = "reload state"
 MIX_UP_MARKER = "results were mixed up"
 """The name of a step that no code calls, so that every replay stops at it, in any release."""
 
+TASK_REPORT = "task_finished"
+"""The name of the step that sends Django's signal for a task that was interrupted."""
+
 ANNOUNCEMENT_SUFFIX = " begins"
 """Follows the name of a ``once`` step in the journal entry that announces the step."""
 
@@ -70,6 +73,9 @@ USER_STEP_FIELD = 1006
 """The field of a run command that flags a user's step whose name the SDK also uses."""
 
 _INTERNAL_NAMES = frozenset({*MARKERS, MIX_UP_MARKER, "now", "loop.time", "enqueued_at"})
+# MessagePack never uses this byte, so an SDK before 0.11.0 fails the attempt. It would otherwise
+# ignore ``Run.step_origin``, and repeat a step under a new idempotency key.
+_NEEDS_STEP_ORIGIN = b"\xc1"
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
@@ -85,6 +91,13 @@ class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last_awakeable: int
     # The invocation id in this range's awakeables, if it differs from the current invocation's.
     invocation: bytes = b""
+
+
+class StepOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The invocation and seed from which steps derive their idempotency keys and ``once`` rows."""
+
+    invocation: str
+    seed: int
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -111,6 +124,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     earlier_cancels: tuple[int, ...] = ()
     # The accepted LSN of the first run of ``origin`` to be rerun.
     origin_lsn: int = 0
+    # Set if the run continues from a failure, so that its steps keep their identity.
+    step_origin: StepOrigin | None = None
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -161,8 +176,13 @@ def is_internal_name(name: str) -> bool:
     return is_guard or name in _INTERNAL_NAMES or name.endswith(ANNOUNCEMENT_SUFFIX)
 
 
+def encode_run(run: Run) -> bytes:
+    """Encodes a ``Run`` for the Start message."""
+    return _NEEDS_STEP_ORIGIN + encode(run) if run.step_origin is not None else encode(run)
+
+
 def decode_run(content: bytes) -> Run:
-    return msgspec.msgpack.decode(content, type=Run)
+    return msgspec.msgpack.decode(content.removeprefix(_NEEDS_STEP_ORIGIN), type=Run)
 
 
 def decode_ending(content: bytes) -> Ending | None:

@@ -56,7 +56,7 @@ FEATURES = {
         "rate limits for resumed invocations",
         "reports of changed arguments",
     ),
-    11: ("rate limits for calls that have waited for a worker",),
+    11: ("rate limits for calls that have waited for a worker", "continuing from a failure"),
 }
 """The user-facing names of the features that each apply version introduced."""
 

@@ -211,6 +211,8 @@ STEP_TIMEOUTS = 10
 
 LATE_STARTS = 11
 """A new invocation that has had to wait for a worker is checked against its rate limits again."""
+CONTINUED_FAILURES = 11
+"""A failed invocation can continue from its failure, with its steps' idempotency keys."""
 
 
 def version_of_release(release: str) -> int:

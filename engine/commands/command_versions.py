@@ -15,6 +15,7 @@ from perdure.engine.commands.apply_version import (
     COALESCING,
     COMPARES_TABLES,
     COMPLETE_ERASURE,
+    CONTINUED_FAILURES,
     ERASURE,
     FLOW_CONTROL,
     HOST_QUEUES,
@@ -114,6 +115,8 @@ def needed_version(command: Command) -> int:
         return version
     if isinstance(command, Invoke) and command.coalescing is not None:
         return COALESCING
+    if isinstance(command, Rerun) and (command.continues or command.serves_caller):
+        return CONTINUED_FAILURES
     if isinstance(command, Rerun) and command.keeps_cancellation:
         return RERUNS_KEEP_CANCELLATION
     if isinstance(command, Rerun) and command.interrupts:

@@ -158,6 +158,8 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
     id: InvocationId
     sink: CallerSink
     wait: bool
+    # If true, a failed invocation passes the request on to its rerun. Requires apply version 11.
+    follows_reruns: bool = False
 
 
 class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=False):
@@ -330,6 +332,12 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     input: bytes | None = None
     # True if the rerun only finishes the cleanup of a cancelled run. Requires apply version 8.
     keeps_cancellation: bool = False
+    # True if no step or call is discarded, and only the failures after ``cut`` are. Steps then keep
+    # their idempotency keys, and failed calls wait for their reruns. Requires apply version 11.
+    continues: bool = False
+    # True if the rerun belongs to the handler that attaches to it, rather than to the operator.
+    # Requires apply version 11.
+    serves_caller: bool = False
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):

@@ -7,7 +7,13 @@ store identical bytes even while they run different releases.
 import msgspec
 
 from perdure.engine.commands.apply_version import APPLY_VERSION
-from perdure.engine.commands.commands import Command, Invoke, LeaveInvocation, encode_command
+from perdure.engine.commands.commands import (
+    Attach,
+    Command,
+    Invoke,
+    LeaveInvocation,
+    encode_command,
+)
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, Source
@@ -20,6 +26,7 @@ _LAST_FIELDS: dict[type, dict[int, str]] = {
     FlowControl: {6: "pools"},
     LeaveInvocation: {6: "cancel_count"},
     Erase: {6: "object"},
+    Attach: {10: "wait"},
 }
 
 

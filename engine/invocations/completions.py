@@ -138,6 +138,9 @@ def attach(context: ApplyContext, command: Attach) -> None:
     row = context.store.invocations.get(command.id)
     sink = command.sink
     match row:
+        case Completed(is_success=False) if command.follows_reruns and row.rerun_as is not None:
+            context.send(row.rerun_as, Attach(row.rerun_as, sink, command.wait, True))
+            return
         case None:
             message = encode_completion(sink, _not_found(context, command.id))
         case Completed():

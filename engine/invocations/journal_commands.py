@@ -43,6 +43,7 @@ from perdure.engine.commands.commands import (
 from perdure.engine.commands.effects import Append
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.children import first_own_lsn
+from perdure.engine.invocations.continued_calls import is_followed
 from perdure.engine.invocations.journal_writer import JournalWriter
 from perdure.engine.invocations.keyed_calls import has_called, make_withdrawal, note_call
 from perdure.engine.invocations.workflow_state import complete_for_handler, save_initial_values
@@ -394,6 +395,7 @@ def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: boo
     is_awaited = own is not None and own.is_awaited
     # Restate's SDKs don't mark the signals with which a cancelled handler cancels its calls.
     is_passed_on = own is not None and has_called(context.store, invocation.id, target)
+    is_passed_on |= is_followed(context.store, invocation.id, target)
     if (is_propagated or is_passed_on) and context.store.apply_version >= CALL_OWNERSHIP:
         withdrawal = make_withdrawal(target, invocation.id, invocation.spec, reason, is_awaited)
         context.send(target, withdrawal)

@@ -6,6 +6,7 @@ from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.commands import Attach, Rerun
 from perdure.engine.commands.effects import Append
+from perdure.engine.invocations import continued_calls
 from perdure.engine.invocations.admission import first_progress
 from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
@@ -32,6 +33,7 @@ from perdure.proto.journal_commands import COMMANDS
 # immediately. A timer restarts with its remaining time.
 _REPEATED_ALWAYS = (T.SLEEP_COMPLETION,)
 _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
+_CONTINUED_IF_FAILED = (T.RUN_COMPLETION, T.CALL_COMPLETION)
 
 
 def retain(
@@ -41,7 +43,8 @@ def retain(
 
     Retains the entries before ``command.cut``, along with any results that they received later.
     However, a sleep that ended or a step that failed after the cut runs again, so that the old
-    timeout or failure doesn't end the new run immediately.
+    timeout or failure doesn't end the new run immediately. If the run continues from a failure,
+    the same goes for a call, and a timer that fired after the cut starts again in full.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -57,31 +60,41 @@ def retain(
         elif entry.type != T.SIGNAL_NOTIFICATION:
             waiting.pop(pb.NotificationMessage.FromString(entry.payload).completion_id, None)
     keeps_awakeables = command.keeps_awakeables and command.cut > 1
+    repeated_if_failed = _CONTINUED_IF_FAILED if command.continues else _REPEATED_IF_FAILED
+    timeouts: set[int | None] = set()  # the indexes of the sleeps that start again in full
     for entry in journal[command.cut :]:
-        if is_command(entry.type) or entry.type in _REPEATED_ALWAYS:
+        if is_command(entry.type):
             continue
         message = pb.NotificationMessage.FromString(entry.payload)
-        if entry.type == T.SIGNAL_NOTIFICATION:
+        if entry.type in _REPEATED_ALWAYS:
+            timeouts.add(waiting.get(message.completion_id) if command.continues else None)
+        elif entry.type == T.SIGNAL_NOTIFICATION:
             if keeps_awakeables and message.signal_idx >= FIRST_AWAKEABLE:
                 entries.append(entry)  # only an awakeable of the retained part has this number
-        elif entry.type in _REPEATED_IF_FAILED and message.HasField("failure"):
+        elif entry.type in repeated_if_failed and message.HasField("failure"):
             continue
         elif waiting.pop(message.completion_id, None) is not None:
             entries.append(entry)
     pending = sorted(set(waiting.values()))
     cut_at_ms = journal[min(command.cut, len(journal) - 1)].appended_at_ms
     for index in pending:
-        if entries[index].type == T.SLEEP_COMMAND:
-            sleep = pb.SleepCommandMessage.FromString(entries[index].payload)
-            left_ms = max(sleep.wake_up_time - cut_at_ms, 0)
-            sleep.wake_up_time = min(context.now_ms + left_ms, TIME_MS_MAX)
-            entries[index] = Entry(T.SLEEP_COMMAND, sleep.SerializeToString(), context.now_ms)
-        elif entries[index].type == T.RUN_COMMAND:
-            step = pb.RunCommandMessage.FromString(entries[index].payload)
-            if step.called_at:  # Restart the time limit for the step's retries.
-                step.called_at = context.now_ms
-                entries[index] = Entry(T.RUN_COMMAND, step.SerializeToString(), context.now_ms)
+        since_ms = entries[index].appended_at_ms if index in timeouts else cut_at_ms
+        entries[index] = _restart_clock(entries[index], since_ms, context.now_ms)
     return entries, [entries[index] for index in pending]
+
+
+def _restart_clock(entry: Entry, since_ms: int, now_ms: int) -> Entry:
+    """Gives a sleep the time that it had left at ``since_ms``, and a step its whole time limit."""
+    if entry.type == T.SLEEP_COMMAND:
+        sleep = pb.SleepCommandMessage.FromString(entry.payload)
+        sleep.wake_up_time = min(now_ms + max(sleep.wake_up_time - since_ms, 0), TIME_MS_MAX)
+        return Entry(T.SLEEP_COMMAND, sleep.SerializeToString(), now_ms)
+    if entry.type == T.RUN_COMMAND:
+        step = pb.RunCommandMessage.FromString(entry.payload)
+        if step.called_at:
+            step.called_at = now_ms
+            return Entry(T.RUN_COMMAND, step.SerializeToString(), now_ms)
+    return entry
 
 
 def retain_completed(
@@ -132,10 +145,12 @@ def wait_again(
     spec: Spec,
     entries: list[Entry],
     pending: list[Entry],
+    continues: bool,
 ) -> Spec:
     """Requests the missing results of a rerun's retained commands.
 
-    - Calls are never repeated, so the rerun attaches to the existing callee.
+    - Calls are never repeated, so the rerun attaches to the existing callee. If it ``continues``
+      from a failure, it attaches to the rerun of a callee that has failed.
     - Steps are left to the SDK, which runs them again.
     - Other commands, such as sleeps, are reapplied.
 
@@ -151,7 +166,10 @@ def wait_again(
             call = pb.CallCommandMessage.FromString(entry.payload)
             callee = called[call.invocation_id_notification_idx]
             sink = invocation.sink(call.result_completion_id, T.CALL_COMPLETION)
-            context.send(callee, Attach(callee, sink, True))
+            if continues:
+                continued_calls.follow(context, callee, sink)
+            else:
+                context.send(callee, Attach(callee, sink, True))
         elif entry.type != T.RUN_COMMAND:
             EFFECTS[entry.type](invocation, Append(entry.type, entry.payload))
     assert spec.prefix is not None

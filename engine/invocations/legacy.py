@@ -135,7 +135,7 @@ def rerun(
     else:
         store.invocations.put(command.id, msgspec.structs.replace(row, rerun_as=command.new_id))
     write_journal(context, command.new_id, entries)
-    spec = wait_again(context, command.new_id, spec, entries, pending)
+    spec = wait_again(context, command.new_id, spec, entries, pending, continues=False)
     _start(context, command.new_id, spec, is_replaced and row.progress.has_attachers)
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import CONTINUED_FAILURES
 from perdure.engine.commands.commands import Withdraw
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, kill
@@ -55,7 +56,8 @@ def withdraw(context: ApplyContext, command: Withdraw) -> None:
         return
     is_shareable = row.spec.idempotency_key is not None or _is_separate_rerun(row.spec)
     if isinstance(row, Completed):
-        if is_shareable and row.rerun_as is not None:  # The call may have attached to the rerun.
+        may_follow = is_shareable or store.apply_version >= CONTINUED_FAILURES
+        if may_follow and row.rerun_as is not None:  # The call may have attached to the rerun.
             context.send(row.rerun_as, replace(command, id=row.rerun_as))
     elif is_shareable:
         _leave(context, command, row)

@@ -7,7 +7,7 @@ deterministic.
 import msgspec
 
 from perdure.core.hashing import digest_of, random_seed, random_seed_of_run
-from perdure.core.ids import InvocationId
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import (
     DERIVED_SEEDS,
@@ -18,7 +18,7 @@ from perdure.engine.commands.apply_version import (
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
 from perdure.engine.tables.invocations import Spec
 from perdure.proto import service_pb2 as pb
-from perdure.proto.runs import Retained, Run
+from perdure.proto.runs import Retained, Run, StepOrigin
 
 # The server doesn't know how many awakeables a run has created, so the next one skips this many.
 _AWAKEABLES_SKIPPED = 1 << 20
@@ -60,6 +60,7 @@ def renew(handover: ContinueHandover) -> None:
     handover.set_run(
         number=handover.run.number + 1, seed=seed, retained=(), declared_input=declared_input
     )
+    handover.set_run(step_origin=None)
     handover.set_spec(random_seed=seed, derived_at_ms=derived_at_ms)
     if context.store.apply_version >= LIFECYCLE:
         handover.set_run(continued_lsn=context.lsn)
@@ -70,8 +71,11 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
 
     The new seed applies only after the retained commands, which replay with their original seeds.
     """
+    origin = None
+    if rerun.command.continues:  # No step is discarded, so no key can pass to different work.
+        origin = rerun.run.step_origin or StepOrigin(format_invocation_id(rerun.id), rerun.run.seed)
     rerun.run = next_run(rerun.context, rerun.new_id, rerun.run, rerun.last_command)
-    rerun.set_run(declared_input=rerun.command.declared_input)
+    rerun.set_run(declared_input=rerun.command.declared_input, step_origin=origin)
     rerun.set_spec(random_seed=first_seed(rerun.run))
 
 

@@ -105,4 +105,4 @@ def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
     pending = handover.pending
     if is_unfinished:  # The run has adopted all outstanding requests except timers.
         pending = [entry for entry in pending if entry.type == MessageType.SLEEP_COMMAND]
-    return wait_again(context, target, handover.spec, entries, pending)
+    return wait_again(context, target, handover.spec, entries, pending, handover.command.continues)

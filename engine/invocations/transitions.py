@@ -20,6 +20,7 @@ from perdure.engine.invocations import (
     callers,
     changed_arguments,
     children,
+    continued_calls,
     idempotent_signals,
     incomplete_sagas,
     invocation_streams,
@@ -189,6 +190,13 @@ RESOURCES = (
         on_end=If("is_killed", children.kill_all),
         on_purge="They are independent of the record.",
         on_erase="The erasure follows them before it ends the invocation.",
+    ),
+    Resource(
+        name="continued calls",
+        on_continue="They keep running independently, like other children.",
+        on_rerun=continued_calls.leave_to_caller,
+        on_end=If("spec.run", continued_calls.withdraw),
+        on_purge="They are independent of the record.",
     ),
     Resource(
         name="awaited cleanup",

@@ -26,6 +26,7 @@ from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.keys import text_suffix
 
 _JOINED = b"r"
+_CONTINUED_CALL = b"f"
 
 
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -136,6 +137,17 @@ def joined_suffix(shared: InvocationId) -> bytes:
 def keyed_call_suffix(callee: InvocationId) -> bytes:
     """Returns the key suffix in ``notifications`` that records a keyed call to ``callee``."""
     return b"k" + callee
+
+
+def continued_call_suffix(callee: InvocationId) -> bytes:
+    """Returns the key suffix in ``notifications`` for a call that awaits the callee's rerun."""
+    return _CONTINUED_CALL + callee
+
+
+def parse_continued_call_suffix(suffix: bytes) -> InvocationId | None:
+    """Reverses ``continued_call_suffix``. Returns None for any other kind of suffix."""
+    is_match = suffix.startswith(_CONTINUED_CALL)
+    return InvocationId(suffix[len(_CONTINUED_CALL) :]) if is_match else None
 
 
 def start_count_suffix(digest: bytes) -> bytes:

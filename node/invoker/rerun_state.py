@@ -48,6 +48,17 @@ def add_changed_state(
             start.changed_state_keys.append(key)
 
 
+def has_stale_reads(store: PartitionStore, id: InvocationId, spec: Spec, is_claimed: bool) -> bool:
+    """Returns whether a value that a completed run has used has changed, or may be changing.
+
+    ``is_claimed`` is true if another call is about to lock the object.
+    """
+    inherited, own = _read_values(store, id, spec)
+    group, values = object_of(spec), inherited | own
+    is_busy = is_claimed or store.locks.get(group) is not None
+    return any(is_busy or get_state(store, group, key) != value for key, value in values.items())
+
+
 def _last_inherited(spec: Spec) -> int:
     """Returns the number of the last command that was retained from another invocation, or 0."""
     parts = spec.run.retained if spec.run is not None else ()

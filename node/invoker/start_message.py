@@ -120,7 +120,7 @@ def _add_extensions(
     declared = route.declared_input(row.spec.created_at_ms)
     if capabilities.runs:
         run = row.spec.run
-        start.run = b"" if run is None else runs.encode(run)
+        start.run = b"" if run is None else runs.encode_run(run)
         if run is not None and run.declared_input is not None:
             declared = run.declared_input
     if declared is not None:

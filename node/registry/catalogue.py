@@ -12,7 +12,12 @@ from msgspec.structs import replace
 
 from perdure.core.ids import format_deployment_id
 from perdure.core.limits import EAGER_STATE_BYTES_MAX
-from perdure.engine.commands.apply_version import DERIVED_SEEDS, SAGA_HANDLERS, version_of_release
+from perdure.engine.commands.apply_version import (
+    CONTINUED_FAILURES,
+    DERIVED_SEEDS,
+    SAGA_HANDLERS,
+    version_of_release,
+)
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.call_options import DeclaredOptions, read_declared
 from perdure.node.registry.coalescing import CoalescingRule
@@ -119,6 +124,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     is_perdure_sdk: bool = False
     # True if that SDK is too old to give each run its own identity. See ``proto/runs.py``.
     ignores_runs: bool = False
+    # True if that SDK is too old to keep its steps' idempotency keys when it continues a run.
+    ignores_step_origins: bool = False
     # True if that SDK is too old to report that it has opened a saga.
     hides_sagas: bool = False
     # The SDK tells repeated steps from different ones, so derived IDs and seeds are safe.
@@ -335,7 +342,8 @@ class Catalogue:
             effective=effective(defaults, service, handler),
             function=deployment.function,
             is_perdure_sdk=(deployment.sdk_version or "").startswith(_SDK),
-            hides_sagas=_hides_sagas(deployment.sdk_version or ""),
+            hides_sagas=is_older_sdk(deployment.sdk_version, SAGA_HANDLERS),
+            ignores_step_origins=is_older_sdk(deployment.sdk_version, CONTINUED_FAILURES),
             has_work_digests=_has_work_digests(deployment.sdk_version or ""),
             ignores_runs=deployment.sdk_version == _SDK_BEFORE_0_6,
             replaced_at_ms=0 if is_program(deployment) else deployment.created_at_ms,
@@ -436,9 +444,10 @@ def _clamp(value: int, maximum: int | None) -> int:
     return value if maximum is None else min(value, maximum)
 
 
-def _hides_sagas(sdk_version: str) -> bool:
-    name, _, release = sdk_version.partition("/")
-    return name.startswith(_SDK) and version_of_release(release) < SAGA_HANDLERS
+def is_older_sdk(sdk_version: str | None, apply_version: int) -> bool:
+    """Returns whether this is perdure's SDK, from before the release with ``apply_version``."""
+    name, _, release = (sdk_version or "").partition("/")
+    return name.startswith(_SDK) and version_of_release(release) < apply_version
 
 
 def _has_work_digests(sdk_version: str) -> bool:

@@ -16,6 +16,8 @@ from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest, Conflict
 from perdure.core.ids import format_deployment_id
+from perdure.engine.commands.apply_version import SAGA_HANDLERS
+from perdure.node.registry.catalogue import is_older_sdk
 from perdure.node.registry.digests import is_same_declaration, with_digest
 from perdure.node.registry.edits import (
     Candidate,
@@ -155,7 +157,7 @@ def announce(
         registry = recover_overrides(registry, name, declared[name])
     if (known := _find_known(registry, announcement, claimant, declared, own)) is not None:
         claimant.check(known)
-        registry = _rejoin(registry, known, announcement.project, declared)
+        registry = _rejoin(registry, known, announcement.project, declared, candidate)
         if announcement.replaces:
             registry = _take_back(registry, announcement, known)
         return Registered(registry, registry.deployments[known.id], Change.UNCHANGED)
@@ -235,15 +237,26 @@ def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Serv
 
 
 def _rejoin(
-    registry: Registry, known: Deployment, project: str, declared: dict[str, Service]
+    registry: Registry,
+    known: Deployment,
+    project: str,
+    declared: dict[str, Service],
+    candidate: Candidate,
 ) -> Registry:
-    """Reuses a known deployment, filling in any missing project name or service digests."""
+    """Reuses a known deployment, filling in any missing project name or service digests.
+
+    Upgrading the SDK doesn't change a program's version, so the deployment also takes the SDK of
+    its newest worker. One from before 0.9.0 stays, as those workers would ignore newer messages.
+    """
     metadata = {PROJECT: project, **known.metadata} if project else known.metadata
     services = {
         name: replace(_with_at_most_once(service, declared[name]), digest=declared[name].digest)
         for name, service in known.services.items()
     }
-    updated = replace(known, metadata=metadata, services=services)
+    sdk = candidate.discovered.sdk_version
+    if is_older_sdk(known.sdk_version, SAGA_HANDLERS) or is_older_sdk(sdk, SAGA_HANDLERS):
+        sdk = known.sdk_version
+    updated = replace(known, metadata=metadata, services=services, sdk_version=sdk)
     if updated != known:
         registry = replace(registry, deployments={**registry.deployments, known.id: updated})
     return registry

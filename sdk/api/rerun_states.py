@@ -39,6 +39,8 @@ class RerunStates(States):
         self._already_stored: set[str] = set()
         self._last_inherited = max(self._cuts, default=0)
         self._last_retained = run.retained[-1].last_command
+        # A run that continues from a failure discards no write, so every later change is new.
+        self._complete_cut = self._last_retained if run.step_origin is not None else None
         self._outdated = set(attempt.start.changed_keys)
         self._seen: set[str] = set()  # the keys whose values the handler has read
 
@@ -98,7 +100,8 @@ class RerunStates(States):
         cut = 0
         while self._cuts and self._cuts[0] < self.attempt.journal.last_command:
             cut = self._cuts.pop(0)
-            self._already_stored = {name for name, at in self._kept_at.items() if at <= cut}
+            stored = (name for name, at in self._kept_at.items() if at <= cut)
+            self._already_stored = set() if cut == self._complete_cut else set(stored)
         super()._find_changes()
         self._already_stored.clear()
         # No new command may be recorded before the step that the latest rerun starts from.

@@ -669,12 +669,13 @@ class Client:
         path = f"/perdure/invocations/{quote(invocation_id, safe='')}?limit=1"
         return read_listed(await self._admin().request("GET", path, b"", {}), self, codec)
 
-    async def _check_release(self, feature: str) -> None:
-        """Raises ``TerminalError`` unless the server runs perdure 0.6.0 or later."""
+    async def _check_release(self, feature: str, first: tuple[int, int] = (0, 6)) -> None:
+        """Raises ``TerminalError`` unless the server runs release ``first`` or a later one."""
         found = msgspec.json.decode(await self._admin().request("GET", "/version", b"", {}))
         release = found.get("server_version", "0.0") if found.get("server") == "perdure" else "0.0"
-        if tuple(map(int, release.split(".")[:2])) < (0, 6):
-            raise TerminalError(f"{feature} requires perdure 0.6 or later", code=501)
+        if tuple(map(int, release.split(".")[:2])) < first:
+            message = f"{feature} requires perdure {first[0]}.{first[1]} or later"
+            raise TerminalError(message, code=501)
 
     def _admin(self) -> "Client":
         """Returns the admin API client, creating it on first use."""

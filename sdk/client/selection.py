@@ -101,6 +101,7 @@ class BulkResult(msgspec.Struct, frozen=True):
         skips: Why invocations were skipped, with one ``RetryNote`` per reason.
         warnings: The risks in the retries that were started.
         has_more: Whether a dry run ran out of time, in which case the counts are lower bounds.
+        callees: The number of failed calls that were continued along with their callers.
     """
 
     done: int
@@ -110,6 +111,7 @@ class BulkResult(msgspec.Struct, frozen=True):
     skips: list[RetryNote] = []
     warnings: list[RetryNote] = []
     has_more: bool = False
+    callees: int = 0
 
 
 class Selection:
@@ -221,20 +223,30 @@ class Selection:
         return await self._run_job("purge", dry_run=dry_run)
 
     async def retry(
-        self, *, include: str | Iterable[str] = (), dry_run: bool = False
+        self,
+        *,
+        from_failure: bool = False,
+        include: str | Iterable[str] = (),
+        dry_run: bool = False,
     ) -> BulkResult:
         """Reruns the failed invocations whose work is still wanted, oldest first.
+
+            await client.list(status="failed").retry(from_failure=True)
 
         For this operation, the ``since`` and ``until`` filters refer to the time of the failure.
 
         Args:
+            from_failure: Whether to continue each invocation from its failure, so that completed
+                steps and calls aren't repeated. By default, each one starts over, and its steps
+                run again with new idempotency keys.
             include: The kinds of invocations to retry that are skipped by default: ``"handled"``,
                 ``"superseded"``, ``"cancelled"``, ``"unverified"`` or ``"saga_succeeded"``.
             dry_run: Whether to only report what would be retried. Defaults to False.
         """
         query = {name.replace("created_", "completed_"): text for name, text in self._query.items()}
         kinds = [include] if isinstance(include, str) else [*include]
-        return await self._run_job("retry", dry_run=dry_run, filter=query, include=kinds)
+        verb = "continue" if from_failure else "retry"
+        return await self._run_job(verb, dry_run=dry_run, filter=query, include=kinds)
 
     async def signal(
         self,
@@ -283,15 +295,18 @@ class Selection:
 
     async def _run_job(self, verb: str, **fields: object) -> BulkResult:
         """Runs a bulk operation as a server-side job, and waits for it to finish."""
+        method = "retry(from_failure=True)" if verb == "continue" else f"{verb}()"
         unset = [name for name, value in self._filters.items() if value is None or value == {}]
         if unset or not self._query:
             problem = f"the filter {unset[0]!r} is empty" if unset else "there is no filter"
             raise ValueError(
-                f"{verb}() was refused because {problem}, which could select more invocations "
+                f"{method} was refused because {problem}, which could select more invocations "
                 "than you intend. Pass at least one filter to list(), and give each one a value"
             )
-        if self._labels or verb in ("retry", "signal"):
-            await self._client._check_release("a label filter" if self._labels else f"{verb}()")
+        if verb == "continue":
+            await self._client._check_release(method, (0, 11))
+        elif self._labels or verb in ("retry", "signal"):
+            await self._client._check_release("a label filter" if self._labels else method)
         admin = self._client._admin()
         body = msgspec.json.encode({"verb": verb, "filter": self._query, **fields})
         content = (await admin.fetch("POST", "/perdure/jobs", body, _JSON, may_repeat=False)).body
@@ -304,15 +319,15 @@ class Selection:
             content = await admin.request("GET", f"/perdure/jobs/{job.id}", b"", {})
         if job.state != "done":
             raise TerminalError(
-                f"{verb}() ended early, after {job.done} invocations: "
+                f"{method} ended early, after {job.done} invocations: "
                 f"{job.error or 'an operator stopped the job'}"
             )
-        return BulkResult(job.done, job.skipped, job.failed, job.failures, job.skips, job.warnings)
+        return msgspec.convert(job, BulkResult, from_attributes=True)
 
 
 def _read_preview(verb: str, content: bytes) -> BulkResult:
     preview = msgspec.json.decode(content, type=_Preview)
-    if verb != "retry":
+    if verb not in ("retry", "continue"):
         skipped = sum(each.count for each in preview.skips)
         return BulkResult(preview.count, skipped, 0, [], preview.skips, has_more=preview.has_more)
     if preview.retry is None:
@@ -337,6 +352,7 @@ class _Job(msgspec.Struct):
     error: str = ""
     skips: list[RetryNote] = []
     warnings: list[RetryNote] = []
+    callees: int = 0
 
 
 class _Preview(msgspec.Struct):

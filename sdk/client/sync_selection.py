@@ -68,12 +68,19 @@ class SyncSelection:
         """
         return self._runner.run(self._selection.purge(dry_run=dry_run))
 
-    def retry(self, *, include: str | Iterable[str] = (), dry_run: bool = False) -> BulkResult:
+    def retry(
+        self,
+        *,
+        from_failure: bool = False,
+        include: str | Iterable[str] = (),
+        dry_run: bool = False,
+    ) -> BulkResult:
         """Reruns the failed invocations whose work is still wanted, oldest first.
 
         See ``Selection.retry``.
         """
-        return self._runner.run(self._selection.retry(include=include, dry_run=dry_run))
+        retry = self._selection.retry(from_failure=from_failure, include=include, dry_run=dry_run)
+        return self._runner.run(retry)
 
     def signal(
         self,

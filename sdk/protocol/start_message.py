@@ -77,7 +77,17 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     def step_key(self, completion: int, digest: bytes) -> str:
         """Returns a step's idempotency key. ``digest`` is the one in its command, if any."""
         # Some providers limit keys to 64 characters, so the digest must not make them longer.
-        return f"{self.name}-{self.seed ^ int.from_bytes(digest):x}-{completion}"
+        name, seed = self._find_step_origin()
+        return f"{name}-{seed ^ int.from_bytes(digest):x}-{completion}"
+
+    def once_id(self, completion: int) -> str:
+        """Returns the ID of the row that stores a ``once`` step's result."""
+        name, seed = self._find_step_origin()
+        return f"{name}/{seed:x}/{completion}"
+
+    def _find_step_origin(self) -> tuple[str, int]:
+        origin = self.run and self.run.step_origin
+        return (origin.invocation, origin.seed) if origin else (self.name, self.seed)
 
 
 def read_start(payload: bytes) -> Start:

@@ -443,7 +443,7 @@ class StepExecution:
             isolate_in_test(attempt)
         running_step.set(attempt)
         if self._step.is_once:
-            id = f"{self._start.name}/{self._start.seed:x}/{self.completion}"
+            id = self._start.once_id(self.completion)
             record = transactions.Record(
                 id, self.name, self._encode_in_transaction, attempt.begin_commit
             )

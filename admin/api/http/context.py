@@ -1,5 +1,6 @@
 """The context that is passed to every endpoint, and the decorator that declares routes."""
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from typing import Any, TypeVar, Unpack
 
@@ -41,6 +42,8 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     open_retries: dict[Hashable, Callable[[Sequence[str]], Awaitable[list[Any]]]] = msgspec.field(
         default_factory=dict
     )
+    # The objects with a call that is about to continue from its failure, and will take the lock.
+    continuing_locks: Counter[bytes] = msgspec.field(default_factory=Counter[bytes])
     # For recently examined runs, by ID and LSN, the call from which a bulk retry resumes the saga.
     resumable_calls: dict[tuple[InvocationId, int], InvocationId | None] = msgspec.field(
         default_factory=dict

@@ -37,10 +37,13 @@ Verb = Literal[
     "start",
     "restart-as-new",
     "retry",
+    "continue",
     "purge",
     "purge-journal",
     "signal",
 ]
+RETRY_VERBS = ("retry", "continue")
+"""The verbs of a bulk retry, which either starts over or continues from each failure."""
 JobState = Literal["running", "done", "stopped", "failed"]
 
 FITTING: dict[Verb, tuple[str, ...]] = {
@@ -52,6 +55,7 @@ FITTING: dict[Verb, tuple[str, ...]] = {
     "start": ("scheduled",),
     "restart-as-new": ("completed",),
     "retry": ("completed",),
+    "continue": ("completed",),
     "purge": ("completed",),
     "purge-journal": ("completed",),
 }
@@ -75,6 +79,7 @@ class JobNote(msgspec.Struct, kw_only=True):
     - `ids` lists up to 1,000 of the `count` invocations.
     - `needs_review` is true if work has been left undone.
     - If `include` is set, a job that lists this value retries the invocations anyway.
+    - If calls were left to their callers, `caller_ids` lists up to 1,000 of those callers.
     """
 
     code: str
@@ -83,6 +88,7 @@ class JobNote(msgspec.Struct, kw_only=True):
     ids: list[str] = []
     needs_review: bool = False
     include: str | None = None
+    caller_ids: list[str] = []
 
 
 class JobStatus(msgspec.Struct, kw_only=True):
@@ -95,6 +101,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
       them to another job.
     - `error` is set if the job ended early, and explains why.
     - `started_by` is the name of the caller that started the job.
+    - `callees` counts the failed calls that were continued along with their callers.
     """
 
     id: str
@@ -114,6 +121,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
     started_by: str = ""
     skips: list[JobNote] = []
     warnings: list[JobNote] = []
+    callees: Count = 0
 
 
 class Matches(NamedTuple):
@@ -124,14 +132,18 @@ class Matches(NamedTuple):
 
 
 class Note(NamedTuple):
-    """Reports that an invocation was left unchanged, or warns about it. See ``JobNote``."""
+    """Reports that an invocation was left unchanged, or warns about it. See ``JobNote``.
+
+    A ``callee`` isn't part of the batch, but was changed along with an invocation that is.
+    """
 
     id: str
-    kind: Literal["failed", "skipped", "warning"]
-    reason: str
+    kind: Literal["failed", "skipped", "warning", "callee"]
+    reason: str = ""
     code: str = ""
     needs_review: bool = False
     include: str | None = None
+    caller_ids: tuple[str, ...] = ()
 
 
 ReadPage = Callable[[str | None], Awaitable[Matches]]
@@ -141,13 +153,15 @@ Apply = Callable[[Sequence[str]], Awaitable[Sequence[Note]]]
 
 def record_batch(status: JobStatus, size: int, notes: Sequence[Note]) -> None:
     """Adds the outcome of a batch of ``size`` invocations to a job's status."""
-    status.done += size - sum(note.kind != "warning" for note in notes)
+    status.done += size - sum(note.kind in ("failed", "skipped") for note in notes)
     for note in notes:
         if note.kind == "failed":
             _add_failure(status, note.id, note.reason)
         elif note.kind == "skipped":
             status.skipped += 1
             _add_note(status.skips, note)
+        elif note.kind == "callee":
+            status.callees += 1
         else:
             _add_note(status.warnings, note)
 
@@ -175,6 +189,8 @@ def _add_note(groups: list[JobNote], note: Note) -> None:
     group.count += 1
     if len(group.ids) < JOB_FAILED_IDS_MAX:
         group.ids.append(note.id)
+        group.caller_ids += (id for id in note.caller_ids if id not in group.caller_ids)
+        del group.caller_ids[JOB_FAILED_IDS_MAX:]
 
 
 class Job:

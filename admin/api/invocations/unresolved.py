@@ -23,13 +23,13 @@ from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.engine.tables import invocations
 
-_DJANGO_SERVICE = "DjangoTask"
+DJANGO_SERVICE = "DjangoTask"
 _CALLER_TIMEOUT_S = 1.0
 
 
 def task_of(invocation: Invocation) -> str | None:
     """Returns the name of the Django task that an invocation runs, if any."""
-    is_task = invocation.service.partition(".")[0] == _DJANGO_SERVICE
+    is_task = invocation.service.partition(".")[0] == DJANGO_SERVICE
     return invocation.key or None if is_task else None
 
 

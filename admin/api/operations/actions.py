@@ -20,7 +20,14 @@ from perdure.admin.api.http.requests import (
 from perdure.admin.api.http.routes import Success
 from perdure.admin.api.rerun_safety.killed_sends import check_killed_sends
 from perdure.admin.api.rerun_safety.owed_compensations import check_compensations
-from perdure.admin.api.rerun_safety.rerun_points import After, Point, find_cut, keeps_cancellation
+from perdure.admin.api.rerun_safety.repeated_calls import find_original
+from perdure.admin.api.rerun_safety.rerun_points import (
+    After,
+    Cut,
+    Point,
+    find_cut,
+    keeps_cancellation,
+)
 from perdure.admin.api.rerun_safety.stale_state import check_state
 from perdure.admin.api.rerun_safety.undone_calls import check_undone_calls
 from perdure.core.entropy import ulid
@@ -293,12 +300,13 @@ async def restart(
 async def rerun(
     context: Context,
     target: InvocationId,
-    point: str | int,
+    point: str | int | Cut,
     deployment: str,
     is_retry: bool = False,
     input: bytes | None = None,
     may_interrupt: bool = False,
     force: bool = False,
+    from_failure: bool = False,
 ) -> InvocationId | None:
     """Reruns an invocation, and returns the ID of the new run.
 
@@ -308,6 +316,7 @@ async def rerun(
         input: A replacement for the original input.
         may_interrupt: Whether to allow an invocation that hasn't completed.
         force: Whether to disregard compensations that have failed or may yet run.
+        from_failure: Whether the invocation is being continued, so that its caller may attach.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be rerun.
@@ -325,6 +334,10 @@ async def rerun(
             return None
     command = _make_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
+    if from_failure:
+        is_called = find_original(context.gateway.store(key), target, row)[1].spec.sink is not None
+        command = msgspec.structs.replace(command, serves_caller=is_called)
+        await check_killed_sends(context, command.id, command.cut)
     if is_retry:  # A bulk retry has already finished the compensations.
         await check_undone_calls(context, command.id, command.cut)
     else:
@@ -346,11 +359,13 @@ async def rerun(
 
 
 async def check_retry(
-    context: Context, target: InvocationId, row: Completed, deployment: str
+    context: Context, target: InvocationId, row: Completed, deployment: str, point: Point = 0
 ) -> None:
-    """Raises the error with which ``rerun`` would refuse to start over, but changes nothing."""
-    _make_rerun(context, target, row, 0, deployment)
-    await check_undone_calls(context, target, 1)
+    """Raises the error with which ``rerun`` would refuse a bulk retry, but changes nothing."""
+    cut = _make_rerun(context, target, row, point, deployment).cut
+    if cut > 1:
+        await check_killed_sends(context, target, cut)
+    await check_undone_calls(context, target, cut)
 
 
 async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, force: bool) -> None:
@@ -380,6 +395,11 @@ def _plan(
     pin, serving = _choose_code(context, row, cut, deployment)
     if cut > 1 and serving is not None:
         _check_sdk(serving)
+    if isinstance(point, Cut) and serving is not None and serving.ignores_step_origins:
+        raise Conflict(
+            f"deployment {serving.deployment_id} has an SDK older than 0.11.0, which would give "
+            "the failed step a new idempotency key. Upgrade its workers, or register it again"
+        )
     return _Plan(cut, stays_cancelled, pin, serving)
 
 
@@ -403,6 +423,7 @@ def _make_rerun(
         options=_current_options(context, target, spec, route),
         interrupts=interrupts,
         keeps_cancellation=stays_cancelled,
+        continues=isinstance(point, Cut),
     )
 
 

@@ -118,7 +118,7 @@ for _verb in (*VERBS, _RESUME, _RESTART, _START):
 
 def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
     """Warns if a request specifies a deployment for an operation that ignores it."""
-    if verb not in (_RESUME, _RESTART, _RETRY):
+    if verb not in (_RESUME, _RESTART, _RETRY, "continue"):
         request.ignore(
             f"it applies only to {_RESUME}, {_RETRY} and {_RESTART}", deployment=deployment
         )

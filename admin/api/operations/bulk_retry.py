@@ -15,8 +15,9 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.requests import parse_invocation
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.operations.retries import RetryOptions, RetryVerdict, submit
+from perdure.admin.api.operations.retries import submit
 from perdure.admin.api.operations.retry_decision import Includable
+from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict
 from perdure.admin.api.operations.retry_order import (
     RetryPosition,
     read_positions,
@@ -25,7 +26,9 @@ from perdure.admin.api.operations.retry_order import (
 from perdure.admin.api.rerun_safety.compensations import Cleanup
 from perdure.admin.api.rerun_safety.started_steps import uses_at_most_once
 from perdure.admin.api.rerun_safety.unreported_sagas import read_saga_handlers
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.retry import Backoff
+from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RUNS
 from perdure.node.access.caller import Caller
 
 # How long each batch waits for compensations. This is well within the command line's timeout.
@@ -34,6 +37,14 @@ CLEANUP_WAIT_S = 30
 _POLL_MS_MIN, _POLL_MS_MAX = 20, 400
 # A caller that is skipped for one of these reasons doesn't hold back the retries of its children.
 _HARMLESS_SKIPS = (None, "unfinished", "succeeded", "retried", "left_to_caller", "repeated")
+
+
+def check_supported(context: Context, *, from_failure: bool) -> None:
+    """Raises ``NotImplementedHere`` if some nodes would ignore or misread a bulk retry."""
+    if from_failure:
+        context.gateway.check_version(CONTINUED_FAILURES, "retries from the failure")
+    else:
+        context.gateway.check_version(RUNS, "reruns and retries")
 
 
 class BulkRetry:
@@ -50,10 +61,13 @@ class BulkRetry:
         viewer: Caller | None,
         *,
         dry_run: bool = False,
+        from_failure: bool = False,
     ) -> None:
         self._context = context
         self._viewer = viewer
-        self._options = RetryOptions(deployment=deployment, include=(*include,), dry_run=dry_run)
+        self._options = RetryOptions(
+            deployment=deployment, include=(*include,), dry_run=dry_run, from_failure=from_failure
+        )
         self._deadline = 0.0
         # The compensations that have had their one retry, as ``(origin_id, is_saga)``.
         self._tried: set[tuple[str, bool]] = set()
@@ -66,6 +80,8 @@ class BulkRetry:
         # For each caller that has been checked, the invocations on which its retry depends, or None
         # if it will be skipped.
         self._callers: dict[str, list[str] | None] = {}
+        # Maps each failed call that a checked caller would continue to that caller.
+        self._continued_by: dict[str, str] = {}
         # Until the selection is seen to include stopped invocations, stopped callers count as
         # unselected.
         self._selects_stopped = False
@@ -89,20 +105,29 @@ class BulkRetry:
         selected = await read_positions(context, ids)
         self._selects_stopped |= any(each.is_stopped for each in selected)
         for positions in split_into_rounds(selected):
+            options = replace(self._options, orphan_ids=await self._find_orphans(positions))
             locks: dict[str, str] = {}
             for each in positions:
                 if each.error:
                     verdicts.append(RetryVerdict(each.id, error=each.error))
+                elif each.needs_caller and each.id in self._continued_by:
+                    verdicts.append(self._leave_to_caller(each.id))
                 elif each.lock in self._held_locks:
                     verdicts.append(RetryVerdict(each.id, skip="compensating"))
                 else:
                     locks[each.id] = each.lock
-            options = replace(self._options, orphan_ids=await self._find_orphans(positions))
             for verdict in await self._retry([*locks], options):
                 verdicts.append(verdict)
                 if verdict.skip == "compensating" and locks[verdict.id]:
                     self._held_locks.add(locks[verdict.id])
         return verdicts
+
+    def _leave_to_caller(self, id: str) -> RetryVerdict:
+        """Skips a child that would go first in a retry from the start, but continues on request."""
+        path = [id]
+        while (caller_id := self._continued_by.get(path[-1])) and caller_id not in path:
+            path.append(caller_id)
+        return RetryVerdict(id, skip="left_to_caller", caller_ids=(path[-1],))
 
     async def _find_orphans(self, positions: list[RetryPosition]) -> tuple[str, ...]:
         """Returns the children whose callers will be skipped.
@@ -131,6 +156,7 @@ class BulkRetry:
                 rerun_id = msgspec.convert(rows[id], Invocation).rerun_as or ""
                 caller_id = position.caller_id if position.needs_caller else ""
                 self._callers[id] = [*filter(None, (rerun_id, caller_id, *verdict.caller_ids))]
+                self._continued_by |= dict.fromkeys(verdict.callee_ids, id)
 
     def _is_skipped(self, caller_id: str) -> bool:
         pending, seen = [caller_id], {caller_id}
@@ -196,8 +222,12 @@ class BulkRetry:
         """Submits invocations or, for those whose sagas were resumed, the resulting reruns."""
         runs = {id: self._resumed.get(id, id) for id in ids}
         options = replace(options, wanted_ids=tuple(runs[id] for id in ids if id in self._wanted))
-        submitted = await submit(self._context, dict.fromkeys(runs.values()), options)
-        by_run = {each.id: each for each in submitted}
+        by_run = dict[str, RetryVerdict]()
+        if options.from_failure:
+            options = replace(options, resumed_ids=(*self._resumed.values(),))
+            by_run = await self._find_forbidden([*runs.values()], options)
+        permitted = dict.fromkeys(run for run in runs.values() if run not in by_run)
+        by_run |= {each.id: each for each in await submit(self._context, permitted, options)}
         verdicts = [replace(by_run[run], id=id) for id, run in runs.items()]
         for verdict in verdicts:
             if verdict.skip == "compensating":
@@ -205,3 +235,22 @@ class BulkRetry:
             elif verdict.skip == "unfinished" and verdict.id in self._resumed:
                 verdict.skip = "compensating"
         return verdicts
+
+    async def _find_forbidden(
+        self, ids: list[str], options: RetryOptions
+    ) -> dict[str, RetryVerdict]:
+        """Returns skips for the invocations with a callee that the operator may not rerun."""
+        if self._viewer is None:
+            return {}
+        checked = await submit(self._context, dict.fromkeys(ids), replace(options, dry_run=True))
+        callees = [*dict.fromkeys(id for each in checked for id in each.callee_ids)]
+        permitted = set[str]()
+        for start in range(0, len(callees), BATCH_INVOCATIONS_MAX):
+            batch = [*map(parse_invocation, callees[start : start + BATCH_INVOCATIONS_MAX])]
+            permitted.update((await read_by_id(self._context, batch, self._viewer))[0])
+        refusal = "you don't have permission to rerun it"
+        return {
+            each.id: RetryVerdict(each.id, each.target, skip="callee_skipped", refusal=refusal)
+            for each in checked
+            if not permitted.issuperset(each.callee_ids)
+        }

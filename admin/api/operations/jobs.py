@@ -15,6 +15,7 @@ from perdure.admin.api.http.job_registry import (
     FITTING,
     JOB_FAILED_IDS_MAX,
     JOB_INVOCATIONS_PER_STEP,
+    RETRY_VERBS,
     Apply,
     Job,
     JobFailure,
@@ -26,7 +27,7 @@ from perdure.admin.api.http.job_registry import (
     Verb,
     record_batch,
 )
-from perdure.admin.api.http.json_types import Count, Given, format_time
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.routes import Routing, Success
 from perdure.admin.api.http.scatter import query_other_nodes
@@ -55,7 +56,7 @@ from perdure.admin.api.operations.batches import (
     send_signal,
     warn_about_deployment,
 )
-from perdure.admin.api.operations.bulk_retry import BulkRetry
+from perdure.admin.api.operations.bulk_retry import BulkRetry, check_supported
 from perdure.admin.api.operations.retry_decision import Includable
 from perdure.admin.api.operations.retry_jobs import RetryJob
 from perdure.admin.api.operations.unstarted_promises import purge_selected
@@ -65,7 +66,6 @@ from perdure.core.errors import BadRequest, NotFound
 from perdure.core.ids import PartitionId
 from perdure.core.left_out import LEFT_OUT_COUNT_MAX, explain_left_out, left_out_statuses
 from perdure.core.limits import JOB_IDS_MAX
-from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.authenticator import require_any_target
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.caller_message import to_message
@@ -98,6 +98,8 @@ class JobSignal(msgspec.Struct):
 class JobRequest(msgspec.Struct, kw_only=True):
     """An operation to apply to all invocations that match `filter` or are listed in `ids`.
 
+    - The verb `retry` starts failed invocations over, whereas `continue` resumes them from their
+      failure. Everything that is said about a retry below applies to both.
     - `filter` accepts the query parameters of `GET /perdure/invocations`. A retry selects failed
       invocations unless the filter names other outcomes.
     - `deployment` is `keep`, `latest` or an ID. It applies to resume, retry and restart-as-new.
@@ -134,6 +136,7 @@ class RetryForecast(msgspec.Struct, kw_only=True):
     skips: list[JobNote]
     warnings: list[JobNote]
     has_more: bool
+    callees: Count = 0
 
 
 class JobPreview(msgspec.Struct, kw_only=True):
@@ -145,6 +148,9 @@ class JobPreview(msgspec.Struct, kw_only=True):
     The operation may not apply to every selected invocation. For example, a completed invocation
     can't be cancelled. `left_out` counts such invocations by status, up to 10,000, and `skips`
     explains them. Completed invocations are counted only if they were selected explicitly.
+
+    To leave out what arrives after the preview, pass `previewed_at` as the job's `created_before`
+    and, for completed invocations, as its `completed_before`.
     """
 
     count: Count
@@ -154,6 +160,7 @@ class JobPreview(msgspec.Struct, kw_only=True):
     left_out: dict[str, Count]
     skips: list[JobNote] = []
     retry: Given[RetryForecast] = msgspec.UNSET
+    previewed_at: Given[Time] = msgspec.UNSET
 
 
 class Jobs(msgspec.Struct):
@@ -213,17 +220,17 @@ async def create_job(context: Context, request: Request) -> Response:
         return await context.forwarder.forward(
             ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
         )
-    if body.verb == "retry":
-        context.gateway.check_version(RUNS, "reruns and retries")
+    if body.verb in RETRY_VERBS:
+        check_supported(context, from_failure=body.verb == "continue")
     else:
-        request.ignore("it applies only to retry", include=body.include or None)
+        request.ignore("it applies only to retry and continue", include=body.include or None)
     warn_about_deployment(request, body.verb, body.deployment)
     query, viewer = _query(context, body), acting_viewer(request.caller)
     if body.signal is not None:
         require_any_target(request.caller, Permission.COMPLETE)
         viewer = acting_viewer(request.caller, Permission.COMPLETE)
     preview = await _preview(context, body, query, viewer)
-    if body.dry_run and body.verb != "retry":
+    if body.dry_run and body.verb not in RETRY_VERBS:
         return json_response(200, preview)
     if body.verb == "purge":
         await purge_selected(context, request.caller, body.filter)
@@ -248,7 +255,7 @@ async def create_job(context: Context, request: Request) -> Response:
     if body.ids:
         read = partial(_read_ids, body)
     apply: Apply = partial(_apply, context, body, viewer)
-    if body.verb == "retry":
+    if body.verb in RETRY_VERBS:
         retry = _make_retry(context, body, read, viewer)
         if body.dry_run:
             preview.retry = await _forecast(status, read, retry.apply)
@@ -365,7 +372,7 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
     now_ms = context.clock.now_ms() + 1
     before_ms = min(now_ms, criteria.created_before_ms or now_ms)
     return {
-        **(_retry_filter(body) if body.verb == "retry" else body.filter),
+        **(_retry_filter(body) if body.verb in RETRY_VERBS else body.filter),
         STATUS.name: criteria.format_statuses(statuses),
         CREATED_BEFORE.name: format_time(before_ms),
     }
@@ -375,7 +382,7 @@ async def _preview(
     context: Context, body: JobRequest, query: dict[str, str] | None, viewer: Caller | None
 ) -> JobPreview:
     """Counts the invocations that a job would affect, within a time limit."""
-    loop = asyncio.get_running_loop()
+    loop, previewed_at = asyncio.get_running_loop(), format_time(context.clock.now_ms() + 1)
     left_out, has_more_left_out = await _find_left_out(context, body, viewer)
     deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
     invocations: list[msgspec.Raw] = []
@@ -412,6 +419,7 @@ async def _preview(
         sample=cast("list[Invocation]", invocations[:_SAMPLE_COUNT]),
         left_out=dict(counts),
         skips=skips,
+        previewed_at=previewed_at,
     )
 
 
@@ -421,7 +429,7 @@ async def _find_left_out(
     """Returns a filter's matches that have an unsuitable status, and whether there may be more."""
     criteria = filter_of(_list_request(body.filter), context.clock.now_ms())
     selected = criteria.statuses if body.filter.get(STATUS.name) else None
-    if not selected and (body.verb == "retry" or body.filter.get(RESULT.name)):
+    if not selected and (body.verb in RETRY_VERBS or body.filter.get(RESULT.name)):
         selected = frozenset({"completed"})
     statuses = left_out_statuses(FITTING[body.verb], selected)
     if body.ids or not statuses:
@@ -473,7 +481,14 @@ def _make_retry(
         return invocation.id in ids if ids else criteria.selects(invocation)
 
     deployment = choose(body.deployment, LATEST)
-    retry = BulkRetry(context, deployment, include, viewer, dry_run=body.dry_run)
+    retry = BulkRetry(
+        context,
+        deployment,
+        include,
+        viewer,
+        dry_run=body.dry_run,
+        from_failure=body.verb == "continue",
+    )
     return RetryJob(context, retry, read, selects, viewer)
 
 

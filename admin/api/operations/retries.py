@@ -17,14 +17,13 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.operations.actions import LATEST, check_retry, choose, rerun
+from perdure.admin.api.operations.continuing import continue_tree, find_point
 from perdure.admin.api.operations.retry_decision import (
     Facts,
-    Includable,
-    SkipCode,
-    WarningCode,
     decide,
 )
 from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
+from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
 from perdure.admin.api.operations.retry_order import has_newer_success
 from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
@@ -33,6 +32,7 @@ from perdure.admin.api.rerun_safety.compensations import (
     read_saga,
 )
 from perdure.admin.api.rerun_safety.descendants import Survey, read_work, survey
+from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.rerun_safety.repeated_calls import (
     Repetition,
     calls_of,
@@ -42,15 +42,18 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
     has_newer_rerun,
 )
-from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers, may_hide_saga
+from perdure.admin.api.rerun_safety.unreported_sagas import may_hide_saga
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.commands.apply_version import SAGA_HANDLERS
 from perdure.engine.invocations import workflow_uses
+from perdure.engine.invocations.cancellation import is_cancelling
+from perdure.engine.invocations.children import calls_in
 from perdure.engine.invocations.shared_calls import find_summary, is_superseded
 from perdure.engine.tables.calls import HandlerCall
 from perdure.engine.tables.invocations import (
+    CancelReason,
     Completed,
     HandlerKind,
     Invocation,
@@ -67,53 +70,11 @@ _PATH = "/internal/retries"
 ROUTES = Routes("invocations")
 
 
-class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How to retry invocations.
-
-    With `resumes`, each one is rerun from its failed compensation instead of from the start.
-    `wanted_ids` lists such reruns that are known to need a retry afterwards, and `orphan_ids` the
-    invocations whose callers will be skipped.
-    """
-
-    deployment: str = LATEST
-    include: tuple[Includable, ...] = ()
-    dry_run: bool = False
-    resumes: bool = False
-    wanted_ids: tuple[str, ...] = ()
-    orphan_ids: tuple[str, ...] = ()
-    uses_at_most_once: bool = True
-    saga_handlers: SagaHandlers = SagaHandlers()
-
-
 class RetryRound(msgspec.Struct):
     """Invocations that can be retried concurrently."""
 
     invocation_ids: Annotated[list[str], msgspec.Meta(max_length=BATCH_INVOCATIONS_MAX)]
     options: RetryOptions
-
-
-class RetryVerdict(msgspec.Struct, omit_defaults=True):
-    """What became of an invocation: a new run, a skip or an error. A dry run starts no new run.
-
-    - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
-    - `due` lists the failed compensations that have to be repeated.
-    - `refusal` says why one of them couldn't be started.
-    """
-
-    id: str
-    target: str = ""
-    origin_id: str = ""
-    run_id: str = ""
-    skip: SkipCode | None = None
-    error: str = ""
-    warnings: tuple[WarningCode, ...] = ()
-    caller_ids: tuple[str, ...] = ()
-    due: list[Cleanup] = []
-    refusal: str = ""
-
-    def explain(self, reason: str) -> str:
-        """Adds the refusal, if there was one, to the general reason for a skip."""
-        return f"{reason}. The saga wasn't resumed: {self.refusal}" if self.refusal else reason
 
 
 class RetryVerdicts(msgspec.Struct):
@@ -135,7 +96,7 @@ async def submit(context: Context, ids: Iterable[str], options: RetryOptions) ->
 
     async def retry_here(id: str) -> RetryVerdict:
         try:
-            return await _retry(context, id, options)
+            return await (_retry_callee if options.caller_path else _retry)(context, id, options)
         except PerdureError as error:
             return RetryVerdict(id, error=str(error))
 
@@ -156,6 +117,40 @@ async def submit(context: Context, ids: Iterable[str], options: RetryOptions) ->
     return [*chain.from_iterable(await asyncio.gather(*requests))]
 
 
+async def _retry_callee(context: Context, id: str, options: RetryOptions) -> RetryVerdict:
+    """Continues the latest rerun of a call, for a caller that is about to attach to it."""
+    target = parse_invocation(id)
+    store = context.gateway.store(partition_key_of(target))
+    row = store.invocations.get(target)
+    if isinstance(row, Completed) and not row.is_success and find_summary(store, target):
+        return RetryVerdict(id, error="it is debounced, batched or unique, so it may be shared")
+    while isinstance(row, Completed) and not row.is_success and row.rerun_as is not None:
+        row = store.invocations.get(target := row.rerun_as)
+    latest = format_invocation_id(target)
+    if row is None or (isinstance(row, Completed) and not _can_be_used(row)):
+        return RetryVerdict(id, error="it has expired, or its journal has")
+    is_stopped = has_been_stopped(store, target) or is_cancelling(store, target)
+    if is_stopped and not _has_missed_deadline(row):
+        return RetryVerdict(id, error="it was cancelled or killed")
+    if latest in options.caller_path:
+        return RetryVerdict(id, error="it is waiting for its own caller")
+    if latest in options.resumed_ids and not isinstance(row, Completed):
+        return RetryVerdict(id, skip="compensating")
+    return await _retry(context, latest, options)
+
+
+def _has_missed_deadline(row: Invocation) -> bool:
+    """Returns whether a run was ended by its deadline, which says nothing against the work."""
+    if not isinstance(row, Completed) or row.outcome == InvocationOutcome.KILLED:
+        return False
+    cancellation = row.progress.cancellation
+    return cancellation is not None and cancellation.reason == CancelReason.DEADLINE
+
+
+def _can_be_used(callee: Completed) -> bool:
+    return callee.is_success or callee.progress.journal_length > 0
+
+
 async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdict:
     target = parse_invocation(id)
     store = context.gateway.store(partition_key_of(target))
@@ -170,14 +165,66 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return replace(verdict, skip="overtaken" if owes_cleanup else "retried")
     if options.resumes:
         return await _resume(context, target, row, verdict, options)
-    facts, repeated, sagas = await _read_facts(context, target, row, options)
+    repeated: dict[HandlerCall, Repetition]
+    if options.caller_path:  # It is wanted, whatever its other callers have done.
+        facts, repeated, sagas = _read_own_facts(store, target, row), {}, list[Cleanup]()
+        facts = replace(facts, is_cancelled=facts.is_cancelled and not _has_missed_deadline(row))
+    else:
+        facts, repeated, sagas = await _read_facts(context, target, row, options)
     if id in options.wanted_ids:
         facts = replace(facts, is_cleanup_only=False)
     verdict.caller_ids = combine([*repeated.values()]).caller_ids
     if (skip := decide(facts, options.include).skip) not in (None, "cancelled", "caller_skipped"):
         return _with_owed_cleanup(replace(verdict, skip=skip), read_saga(store, target, row).state)
+    point = find_point(context, target, row) if options.from_failure else None
+    if point is not None and repeated:  # A continued batch couldn't leave out these inputs.
+        return replace(
+            verdict, skip=decide(Facts(repetition=combine([*repeated.values()]).state)).skip
+        )
+    if isinstance(point, Obstacle):
+        verdict.skip, verdict.refusal = point
+        return _with_owed_cleanup(verdict, read_saga(store, target, row).state)
     # These facts are expensive, so they come last.
-    found = await survey(context, id)
+    found = await _survey_repeated(context, target, row, point)
+    verdict = _judge(context, target, row, verdict, facts, found, sagas, options)
+    if verdict.skip is not None:
+        return verdict
+    if point is not None:
+        return await continue_tree(context, target, row, point, verdict, options, submit)
+    if options.dry_run:
+        await check_retry(context, target, row, options.deployment)
+        return verdict
+    input = _input_without(store, target, [each.span for each in repeated if each.span])
+    run = await rerun(context, target, 0, options.deployment, is_retry=True, input=input)
+    return with_run(verdict, run)
+
+
+async def _survey_repeated(
+    context: Context, target: InvocationId, row: Completed, point: FailurePoint | None
+) -> Survey:
+    """Surveys the work that runs again. When continuing, that is at most a saga's block."""
+    id, store = format_invocation_id(target), context.gateway.store(partition_key_of(target))
+    if point is None:
+        return await survey(context, id)
+    if not point.restarts_saga and read_saga(store, target, row).state == "done":
+        return Survey()
+    calls = calls_in([entry for _, entry in store.journal.scan(target)])
+    kept = {format_invocation_id(each.callee) for each in calls if each.index < point.cut}
+    return await survey(context, id, kept, checks_own_steps=False)
+
+
+def _judge(
+    context: Context,
+    target: InvocationId,
+    row: Completed,
+    verdict: RetryVerdict,
+    facts: Facts,
+    found: Survey,
+    sagas: list[Cleanup],
+    options: RetryOptions,
+) -> RetryVerdict:
+    """Adds the decision about an invocation that is still wanted to its verdict."""
+    id, store = verdict.id, context.gateway.store(partition_key_of(target))
     verdict.due = found.due = found.due or sagas
     facts = replace(
         _add_survey(facts, context, store, found, options),
@@ -198,14 +245,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         and has_been_stopped(store, target)
     ):
         verdict.skip = "cleaned_up"  # It no longer counts as failed, so no option would include it.
-    if decision.skip is not None:
-        return verdict
-    if options.dry_run:
-        await check_retry(context, target, row, options.deployment)
-        return verdict
-    input = _input_without(store, target, [each.span for each in repeated if each.span])
-    run = await rerun(context, target, 0, options.deployment, is_retry=True, input=input)
-    return _with_run(verdict, run)
+    return verdict
 
 
 async def _resume(
@@ -230,7 +270,7 @@ async def _resume(
     if options.dry_run:
         return verdict
     run = await rerun(context, target, saga.entry, options.deployment, is_retry=True)
-    return _with_run(verdict, run)
+    return with_run(verdict, run)
 
 
 def _add_survey(
@@ -259,12 +299,6 @@ def _with_owed_cleanup(verdict: RetryVerdict, saga: SagaState) -> RetryVerdict:
     if saga != "done" and verdict.skip != "left_to_caller":
         verdict.warnings = ("only_compensates",) if verdict.due else ("uncompensated",)
     return verdict
-
-
-def _with_run(verdict: RetryVerdict, run: InvocationId | None) -> RetryVerdict:
-    if run is None:  # Another request was faster.
-        return replace(verdict, skip="retried", warnings=())
-    return replace(verdict, run_id=format_invocation_id(run))
 
 
 def _state_of(row: Invocation) -> Literal["failed", "unfinished", "succeeded", "retried"]:
@@ -305,19 +339,26 @@ async def _read_facts(
     is_handled_rerun = was_awaited and await _has_starter_carried_on(context, id, row)
     others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
     is_unwanted = (is_complete or is_handled_rerun) and not others
-    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
-    facts = Facts(
+    facts = replace(
+        _read_own_facts(store, target, row),
         repetition=combine([*repeated.values()]).state if is_repeated else "never",
         handled=("all" if is_unwanted else "some") if handled or is_handled_rerun else "none",
         is_cleanup_only=await _is_cleanup_only(context, id, original),
-        is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, spec),
-        is_superseded=is_superseded(store, target, spec),
-        is_cancelled=is_cancelled,
         is_caller_skipped=is_complete and {each.is_called_off for each in others} == {True},
         is_overtaken=await _is_overtaken(context, target, row),
     )
     sagas = [each.saga for each in found.values() if each.saga is not None]
     return facts, repeated if is_repeated or is_divisible else {}, sagas
+
+
+def _read_own_facts(store: PartitionStore, target: InvocationId, row: Completed) -> Facts:
+    """Returns the facts that don't depend on an invocation's callers."""
+    is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    return Facts(
+        is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, row.spec),
+        is_superseded=is_superseded(store, target, row.spec),
+        is_cancelled=_is_cancelled(row),
+    )
 
 
 def _is_cancelled(row: Completed) -> bool:

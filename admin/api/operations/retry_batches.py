@@ -12,7 +12,7 @@ import msgspec
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest
-from perdure.admin.api.http.json_types import Given
+from perdure.admin.api.http.json_types import Count, Given
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.operations.actions import (
     LATEST,
@@ -26,9 +26,8 @@ from perdure.admin.api.operations.batches import (
     acting_viewer,
     parse_targets,
 )
-from perdure.admin.api.operations.bulk_retry import CLEANUP_WAIT_S, BulkRetry
+from perdure.admin.api.operations.bulk_retry import CLEANUP_WAIT_S, BulkRetry, check_supported
 from perdure.admin.api.operations.jobs import own_partition
-from perdure.admin.api.operations.retries import RetryVerdict
 from perdure.admin.api.operations.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
@@ -36,18 +35,19 @@ from perdure.admin.api.operations.retry_decision import (
     WARNINGS,
     Includable,
 )
+from perdure.admin.api.operations.retry_messages import RetryVerdict
 from perdure.core.entropy import ulid
 from perdure.core.errors import NotFound
 from perdure.core.ids import (
     PartitionId,
     format_invocation_id,
 )
-from perdure.engine.commands.apply_version import RUNS
 from perdure.node.access.caller_message import to_message
 from perdure.node.access.permissions import Permission
 
 _PATH = "/internal/invocations_batch_operations/retry"
-_PREVIEW_PATH = f"{_PATH}/preview"
+_CONTINUE_PATH = "/internal/invocations_batch_operations/continue"
+_PREVIEW = "/preview"
 # Clients send their batches without a break, so the oldest of this many has been abandoned.
 _OPEN_RETRIES_MAX = 16
 ROUTES = Routes("invocations")
@@ -103,12 +103,16 @@ class PendingCaller(msgspec.Struct):
 
 
 class BatchRetries(BatchRestarts):
-    """The outcome of a batch retry, including the new runs and the skipped invocations."""
+    """The outcome of a batch retry, including the new runs and the skipped invocations.
+
+    `callees` counts the failed calls that were continued along with their callers.
+    """
 
     skipped: list[SkippedInvocation]
     pending_callers: list[PendingCaller] = msgspec.field(default_factory=list)
     warnings: list[RetryWarning] = msgspec.field(default_factory=list)
     cursor: Given[str] = msgspec.UNSET
+    callees: Count = 0
 
 
 class RetryPreview(BatchRetries):
@@ -134,7 +138,7 @@ async def batch_retry_invocations(context: Context, request: Request) -> Respons
 # This is a route rather than an option, which an older node would ignore and start the retries.
 @ROUTES.add(
     "POST",
-    _PREVIEW_PATH,
+    _PATH + _PREVIEW,
     permission=Permission.ACT,
     is_filtered=True,
     body=RetryBatch,
@@ -146,13 +150,45 @@ async def preview_batch_retry(context: Context, request: Request) -> Response:
     return await _retry(context, request, dry_run=True)
 
 
-async def _retry(context: Context, request: Request, *, dry_run: bool) -> Response:
+# These are routes too, because an older node would ignore an option and start the invocations over.
+@ROUTES.add(
+    "POST",
+    _CONTINUE_PATH,
+    permission=Permission.ACT,
+    is_filtered=True,
+    body=RetryBatch,
+    returns=BatchRetries,
+    errors=(400, 404, 415, 422, 501, 503),
+)
+async def batch_continue_invocations(context: Context, request: Request) -> Response:
+    """Continue up to 1000 invocations from their failure. Each succeeds or fails independently."""
+    return await _retry(context, request, dry_run=False, from_failure=True)
+
+
+@ROUTES.add(
+    "POST",
+    _CONTINUE_PATH + _PREVIEW,
+    permission=Permission.ACT,
+    is_filtered=True,
+    body=RetryBatch,
+    returns=RetryPreview,
+    errors=(400, 404, 415, 422, 501, 503),
+)
+async def preview_batch_continue(context: Context, request: Request) -> Response:
+    """Report which invocations would continue from their failure, without changing any."""
+    return await _retry(context, request, dry_run=True, from_failure=True)
+
+
+async def _retry(
+    context: Context, request: Request, *, dry_run: bool, from_failure: bool = False
+) -> Response:
+    path = (_CONTINUE_PATH if from_failure else _PATH) + (_PREVIEW if dry_run else "")
     body = request.json(RetryBatch)
     ids = dict.fromkeys(map(format_invocation_id, parse_targets(body)))
     deployment, viewer = choose(body.deployment, LATEST), acting_viewer(request.caller)
-    context.gateway.check_version(RUNS, "reruns and retries")
+    check_supported(context, from_failure=from_failure)
     # A cursor is valid only for the same caller and options, so a preview can't start anything.
-    scope, retries = (request.caller.name, deployment, body.include, dry_run), context.open_retries
+    scope, retries = (request.caller.name, deployment, body.include, path), context.open_retries
     run = retries.pop((body.cursor, scope), None)
     if run is None:
         if body.cursor is not None:
@@ -162,10 +198,12 @@ async def _retry(context: Context, request: Request, *, dry_run: bool) -> Respon
                     "this bulk retry can't be continued: its node has stopped, or its cursor is no "
                     "longer valid. Start it again, which skips what it has already retried"
                 )
-            return await _forward(context, request, holder, dry_run)
+            return await _forward(context, request, holder, path)
         if body.has_more and own_partition(context) is None:
-            return await _forward(context, request, PartitionId(0), dry_run)
-        run = BulkRetry(context, deployment, body.include, viewer, dry_run=dry_run).run
+            return await _forward(context, request, PartitionId(0), path)
+        run = BulkRetry(
+            context, deployment, body.include, viewer, dry_run=dry_run, from_failure=from_failure
+        ).run
     outcome = _report(await run([*ids]), dry_run)
     if body.has_more:
         serial = ulid(context.clock.now_ms(), context.entropy)
@@ -177,9 +215,9 @@ async def _retry(context: Context, request: Request, *, dry_run: bool) -> Respon
 
 
 async def _forward(
-    context: Context, request: Request, partition: PartitionId, dry_run: bool
+    context: Context, request: Request, partition: PartitionId, path: str
 ) -> Response:
-    path, caller = _PREVIEW_PATH if dry_run else _PATH, to_message(request.caller)
+    caller = to_message(request.caller)
     return await context.forwarder.forward(
         ForwardRequest(partition, "POST", path, request.content_type, None, request.body, caller),
         extra_wait_ms=CLEANUP_WAIT_S * 1000,
@@ -201,6 +239,7 @@ def _report(verdicts: list[RetryVerdict], dry_run: bool) -> BatchRetries:
             outcome.selected.append(id)
         else:
             outcome.succeeded.append(RestartedInvocation(id, each.run_id))
+        outcome.callees += len(each.callee_ids)
         outcome.pending_callers += (PendingCaller(id, caller) for caller in each.caller_ids)
         outcome.warnings += (
             RetryWarning(id, each.target, WARNINGS[risk], risk) for risk in each.warnings

@@ -31,6 +31,9 @@ SkipCode = Literal[
     "caller_skipped",
     "overtaken",
     "saga_succeeded",
+    "went_on",
+    "callee_skipped",
+    "state_changed",
 ]
 WarningCode = Literal[
     "handled",
@@ -65,6 +68,12 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
     "compensation could undo the new work, so rerun it only if it is still needed",
     "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",
+    "went_on": "it did more work after the failure, which may have undone its earlier steps: check "
+    "that work, then use `perdure invocations rerun --from-step`, or start it over",
+    "callee_skipped": "one of its calls can't continue: check that call, then use `perdure "
+    "invocations rerun --from-step`, or start over",
+    "state_changed": "the state that it used has changed, or its object is busy. Try again when "
+    "the object is idle. Otherwise, use `perdure invocations rerun --from-step`, or start it over",
 }
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
@@ -93,6 +102,9 @@ NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
         "caller_skipped",
         "overtaken",
         "uncompensated",
+        "went_on",
+        "callee_skipped",
+        "state_changed",
     )
 )
 """The skips and warnings that leave work undone, which a person should therefore look at."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from itertools import islice
 
 import msgspec
@@ -14,13 +14,13 @@ from perdure.admin.api.invocations.filters import outcome_shown
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.operations.bulk_retry import BulkRetry
-from perdure.admin.api.operations.retries import RetryVerdict
 from perdure.admin.api.operations.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
     SKIP_REASONS,
     WARNINGS,
 )
+from perdure.admin.api.operations.retry_messages import RetryVerdict
 from perdure.admin.api.operations.retry_order import RetryPosition, read_positions
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.node.access.caller import Caller
@@ -65,22 +65,32 @@ class RetryJob:
         self._context.check_accepting()
         notes = [Note(id, "failed", self._unplaced[id]) for id in ids if id in self._unplaced]
         verdicts = await self._retry.run([id for id in ids if id not in self._unplaced])
-        advice = await self._find_unselected_callers(verdicts)
+        ids_above = dict.fromkeys(id for each in verdicts for id in each.caller_ids)
+        callers, _ = await read_by_id(
+            self._context, [*map(parse_invocation, ids_above)], self._viewer
+        )
+        advice = self._find_unselected_callers(verdicts, callers)
         for each in verdicts:
             id, code = each.id, each.skip
+            visible = tuple(caller for caller in each.caller_ids if caller in callers)
             if each.error:
                 notes.append(Note(id, "failed", each.error))
             elif code == "left_to_caller" and id in advice:
-                notes.append(Note(id, "skipped", advice[id], "unselected_caller", True))
+                notes.append(
+                    Note(id, "skipped", advice[id], "unselected_caller", True, None, visible)
+                )
             elif code is not None:
                 reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
-                notes.append(Note(id, "skipped", reason, code, code in NEEDS_REVIEW, include))
+                notes.append(
+                    Note(id, "skipped", reason, code, code in NEEDS_REVIEW, include, visible)
+                )
             elif id in advice:  # The batch was retried without this caller's input.
                 notes.append(Note(id, "warning", advice[id], "unselected_caller", True))
             notes += (
                 Note(id, "warning", WARNINGS[risk], risk, risk in NEEDS_REVIEW)
                 for risk in each.warnings
             )
+            notes += (Note(callee, "callee") for callee in each.callee_ids)
         return notes
 
     async def _read_pages(self) -> AsyncIterator[list[str]]:
@@ -101,15 +111,15 @@ class RetryJob:
         while page := [each.id for each in islice(merged, BATCH_INVOCATIONS_MAX)]:
             yield page
 
-    async def _find_unselected_callers(self, verdicts: list[RetryVerdict]) -> dict[str, str]:
+    def _find_unselected_callers(
+        self, verdicts: list[RetryVerdict], documents: Mapping[str, object]
+    ) -> dict[str, str]:
         """Finds the invocations that the job would silently miss, and maps their IDs to messages.
 
         A failed call isn't retried directly if retrying its caller would repeat it. If the job
         doesn't include that caller, nothing repeats the call.
         """
         pending = [(each.id, caller) for each in verdicts for caller in each.caller_ids]
-        callers = [*dict.fromkeys(parse_invocation(caller) for _, caller in pending)]
-        documents, _ = await read_by_id(self._context, callers, self._viewer)
         advice: dict[str, str] = {}
         for id, caller_id in pending:
             name = "that you can't access"

@@ -134,11 +134,14 @@ async def get_invocation_work(context: Context, request: Request) -> InvocationW
     return _read_local(context.gateway.store(partition_key_of(id)), id)
 
 
-async def survey(context: Context, target: str, kept_ids: Container[str] = ()) -> Survey:
+async def survey(
+    context: Context, target: str, kept_ids: Container[str] = (), *, checks_own_steps: bool = True
+) -> Survey:
     """Examines ``target`` and the descendants that retrying it would repeat.
 
     Calls with an idempotency key count as repeated, because the key may be random. The callees in
-    ``kept_ids`` don't, because a rerun from a step retains their calls.
+    ``kept_ids`` don't, because a rerun from a step retains their calls. Such a rerun can also pass
+    ``checks_own_steps=False``, if it checks the target's remaining at-most-once steps itself.
 
     Raises:
         PerdureError: A descendant's partition can't be read.
@@ -148,6 +151,8 @@ async def survey(context: Context, target: str, kept_ids: Container[str] = ()) -
         del pending[-_CONCURRENT_READS_MAX:]
         results = await asyncio.gather(*(read_work(context, visit.id) for visit in batch))
         for visit, work in zip(batch, results, strict=True):
+            if visit.id == target and not checks_own_steps:
+                work = msgspec.structs.replace(work, has_started_step=False)
             unseen = [each for each in _add(found, visit, work, target) if each not in seen]
             seen.update(unseen)
             pending += (each for each in unseen if each.id not in kept_ids)

@@ -28,8 +28,14 @@ class After(NamedTuple):
     entry: int
 
 
-Point = str | int | After
-"""Where a rerun starts: at a named step, at the command with this index, or after an entry."""
+class Cut(NamedTuple):
+    """A starting point from ``find_failure``: the first entry to discard, which may be a result."""
+
+    entry: int
+
+
+Point = str | int | After | Cut
+"""Where a rerun starts: at a named step, at the command with this index, or at another entry."""
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
@@ -67,6 +73,8 @@ def find_cut(journal: Sequence[Entry], point: Point) -> int:
         Unprocessable: The retained entries include steps that a saga has compensated, or an
             ``After`` leads to a compensation that has succeeded.
     """
+    if isinstance(point, Cut):
+        return point.entry
     if point == 0:
         return 1
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)]
@@ -128,6 +136,14 @@ def undone_entries(journal: Sequence[Entry]) -> set[int]:
         undone.update(commands[max(first, covered) : compensation])
         covered = max(covered, compensation)
     return undone
+
+
+def find_undone_span(journal: Sequence[Entry]) -> range | None:
+    """Returns the entries from the first compensated block to the first compensation, if any."""
+    if not (blocks := _undone_blocks(journal)):
+        return None
+    commands = [at for at, entry in enumerate(journal) if is_command(entry.type)] + [len(journal)]
+    return range(*(commands[min(numbers)] for numbers in zip(*blocks, strict=True)))
 
 
 def _find_succeeded_compensation(journal: Sequence[Entry], cut: int) -> int | None:

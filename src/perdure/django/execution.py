@@ -40,6 +40,7 @@ from perdure.django.tasks_api import (
     task_started,
 )
 from perdure.django.unique_tasks import fill_unique
+from perdure.proto.runs import TASK_REPORT
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.inputs import wait_for_new_code
@@ -78,7 +79,6 @@ _POOLS = QUEUES_POOL + "/{input:/queue}"
 # With these errors, a step may give up although the task hasn't reported a final failure.
 _UNREPORTED = (TimeoutError, ChildProcessError, RetryLater, AttemptFailed)
 _FAILURE_COUNT = re.compile(r"step \S+ failed (?:once|(\d+) times)")
-_REPORT_STEP = "task_finished"
 _USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
 # The attempts that may have started, which a cancelled handler can't learn from the task's step.
 _started_attempts: ContextVar[list[int]] = ContextVar("started_attempts")
@@ -252,7 +252,7 @@ async def _run_and_report(run: Callable[..., Any], path: str, call: Enqueued) ->
         count = _FAILURE_COUNT.match(error.message)
         attempts = int(count[1] or 1) if count else 1
         if error.caused_by(*_UNREPORTED):
-            report = step(_report_interruption, name=_REPORT_STEP)
+            report = step(_report_interruption, name=TASK_REPORT)
             await report(path, invocation().id, call, error._original, attempts)
         elif count and not error.caused_by(TerminalError):  # for example, it crashed its worker
             await _report_ending(path, call, error, attempts)
@@ -268,7 +268,7 @@ async def _report_ending(
     Returns the task's outcome if receivers have already been told that the task succeeded.
     """
     journal, id, announced = current().journal, invocation().id, settled_results.get()
-    recorded, expected = journal.peek(), commands.run(journal.last_completion + 1, _REPORT_STEP)
+    recorded, expected = journal.peek(), commands.run(journal.last_completion + 1, TASK_REPORT)
     if recorded is not None and not commands.fits(recorded, expected, is_strict=False):
         return None  # the task never started, or the journal is from release 0.8.0 or earlier
 
@@ -279,7 +279,7 @@ async def _report_ending(
             _send_failure(path, id, call, reason, attempts)
         return announced[-1] if announced else None
 
-    return await step(report, name=_REPORT_STEP)()
+    return await step(report, name=TASK_REPORT)()
 
 
 def _check_pool_support(name: str) -> None:

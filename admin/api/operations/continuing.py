@@ -1,0 +1,124 @@
+"""The part of a bulk retry that continues a failed invocation, after its failed calls.
+
+The whole tree of calls is checked before any of it starts. The callees then start first, so that
+the caller's new run attaches to their reruns instead of receiving their old failures.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+from msgspec.structs import replace
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.invocations.unresolved import DJANGO_SERVICE
+from perdure.admin.api.operations.actions import check_retry, rerun
+from perdure.admin.api.operations.retry_decision import SKIP_REASONS
+from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
+from perdure.admin.api.rerun_safety.failure_points import (
+    FailurePoint,
+    HandlerTraits,
+    Obstacle,
+    find_failure,
+)
+from perdure.admin.api.rerun_safety.rerun_points import Cut
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of
+from perdure.node.invoker.rerun_state import has_stale_reads
+
+Submit = Callable[[Context, Iterable[str], RetryOptions], Awaitable[list[RetryVerdict]]]
+
+# A caller can attach to a callee that is skipped for one of these reasons.
+_ATTACHABLE = (None, "unfinished", "succeeded", "retried")
+# An operator's choice to repeat work covers the callees too, but their choice of callers doesn't.
+_INHERITED = ("unverified", "saga_succeeded")
+
+
+def find_point(context: Context, target: InvocationId, row: Completed) -> FailurePoint | Obstacle:
+    """Returns where a failed invocation can continue, or why it can't."""
+    store, spec = context.gateway.store(partition_key_of(target)), row.spec
+    service, handler = spec.target.service, spec.target.handler
+    route = context.registry.catalogue.latest(service, handler)
+    traits = HandlerTraits(
+        is_object=spec.target.kind == HandlerKind.EXCLUSIVE,
+        is_perdure_sdk=route is not None and route.is_perdure_sdk,
+        is_task=service.partition(".")[0] == DJANGO_SERVICE,
+    )
+    point = find_failure([entry for _, entry in store.journal.scan(target)], traits)
+    if isinstance(point, FailurePoint) and _has_stale_state(context, target, row):
+        return Obstacle("state_changed")
+    return point
+
+
+async def continue_tree(
+    context: Context,
+    target: InvocationId,
+    row: Completed,
+    point: FailurePoint,
+    verdict: RetryVerdict,
+    options: RetryOptions,
+    submit: Submit,
+) -> RetryVerdict:
+    """Continues an invocation's failed calls and then the invocation, or only checks them."""
+    start = point.cut if point.restarts_saga else Cut(point.cut)
+    callees = [*map(format_invocation_id, point.callees)]
+    inner = replace(
+        options,
+        include=tuple(each for each in options.include if each in _INHERITED),
+        caller_path=(*options.caller_path, verdict.id),
+    )
+    if options.dry_run or (callees and not options.caller_path):  # Otherwise, this has been done.
+        await check_retry(context, target, row, options.deployment, start)
+        checked = _add_callees(
+            verdict, await submit(context, callees, replace(inner, dry_run=True))
+        )
+        if options.dry_run or checked.skip is not None:
+            return checked
+        if checked.due:  # The coordinator finishes these compensations, and then asks again.
+            return replace(verdict, skip="compensating", due=checked.due)
+    if callees:
+        verdict = _add_callees(verdict, await submit(context, callees, inner))
+        if verdict.skip is not None:
+            return verdict
+    if _has_stale_state(context, target, row):  # Another call may have continued in the meantime.
+        return replace(verdict, skip="state_changed", warnings=())
+    lock = lock_of(row.spec) if row.spec.target.kind == HandlerKind.EXCLUSIVE else b""
+    context.continuing_locks[lock] += 1
+    try:
+        run = await rerun(
+            context, target, start, options.deployment, is_retry=True, from_failure=True
+        )
+    finally:
+        context.continuing_locks[lock] -= 1
+        if not context.continuing_locks[lock]:
+            del context.continuing_locks[lock]
+    return with_run(verdict, run)
+
+
+def _has_stale_state(context: Context, target: InvocationId, row: Completed) -> bool:
+    if row.spec.target.kind != HandlerKind.EXCLUSIVE:
+        return False
+    store = context.gateway.store(partition_key_of(target))
+    is_claimed = lock_of(row.spec) in context.continuing_locks
+    return has_stale_reads(store, target, row.spec, is_claimed)
+
+
+def _add_callees(verdict: RetryVerdict, callees: list[RetryVerdict]) -> RetryVerdict:
+    """Returns a caller's verdict, given those of its callees."""
+    due = [*verdict.due, *(cleanup for each in callees for cleanup in each.due)]
+    blocked = [each for each in callees if each.error or each.skip not in _ATTACHABLE]
+    for each in blocked:
+        if each.skip == "callee_skipped":  # The innermost call has the reason.
+            return replace(verdict, skip=each.skip, refusal=each.refusal, warnings=())
+        if each.error or each.skip != "compensating":
+            reason = each.explain(SKIP_REASONS[each.skip]) if each.skip else each.error
+            refusal = reason.replace(each.id, "it")  # so that a report can group them
+            return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())
+    if blocked:
+        return replace(verdict, skip="compensating", due=due, warnings=())
+    continued = [each for each in callees if each.skip is None]
+    warnings = (*verdict.warnings, *(code for each in continued for code in each.warnings))
+    return replace(
+        verdict,
+        due=due,
+        warnings=(*dict.fromkeys(warnings),),
+        callee_ids=tuple(id for each in continued for id in (each.id, *each.callee_ids)),
+    )

@@ -1,0 +1,70 @@
+"""What the coordinator of a bulk retry tells the partitions' leaders, and what they answer."""
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.operations.actions import LATEST
+from perdure.admin.api.operations.retry_decision import Includable, SkipCode, WarningCode
+from perdure.admin.api.rerun_safety.compensations import Cleanup
+from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers
+from perdure.core.ids import InvocationId, format_invocation_id
+
+
+class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """How to retry invocations.
+
+    With `resumes`, each one is rerun from its failed compensation instead of from the start.
+    `wanted_ids` lists such reruns that are known to need a retry afterwards, and `orphan_ids` the
+    invocations whose callers will be skipped.
+
+    With `from_failure`, each one continues from its failure. `caller_path` then lists the
+    continuing callers that need it, outermost first, and `resumed_ids` the reruns that are only
+    finishing compensations.
+    """
+
+    deployment: str = LATEST
+    include: tuple[Includable, ...] = ()
+    dry_run: bool = False
+    resumes: bool = False
+    wanted_ids: tuple[str, ...] = ()
+    orphan_ids: tuple[str, ...] = ()
+    uses_at_most_once: bool = True
+    saga_handlers: SagaHandlers = SagaHandlers()
+    from_failure: bool = False
+    caller_path: tuple[str, ...] = ()
+    resumed_ids: tuple[str, ...] = ()
+
+
+class RetryVerdict(msgspec.Struct, omit_defaults=True):
+    """What became of an invocation: a new run, a skip or an error. A dry run starts no new run.
+
+    - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
+    - `due` lists the failed compensations that have to be repeated.
+    - `refusal` says why one of them, or a callee, couldn't be started.
+    - `callee_ids` lists the failed calls, at any depth, that continue along with it.
+    """
+
+    id: str
+    target: str = ""
+    origin_id: str = ""
+    run_id: str = ""
+    skip: SkipCode | None = None
+    error: str = ""
+    warnings: tuple[WarningCode, ...] = ()
+    caller_ids: tuple[str, ...] = ()
+    due: list[Cleanup] = []
+    refusal: str = ""
+    callee_ids: tuple[str, ...] = ()
+
+    def explain(self, reason: str) -> str:
+        """Adds the refusal, if there was one, to the general reason for a skip."""
+        if self.skip == "callee_skipped":
+            return f"{reason}. The call was skipped because {self.refusal}"
+        return f"{reason}. The saga wasn't resumed: {self.refusal}" if self.refusal else reason
+
+
+def with_run(verdict: RetryVerdict, run: InvocationId | None) -> RetryVerdict:
+    """Returns a verdict with the outcome of a request for a rerun."""
+    if run is None:  # Another request was faster.
+        return replace(verdict, skip="retried", warnings=())
+    return replace(verdict, run_id=format_invocation_id(run))

@@ -1,0 +1,189 @@
+"""Finds the journal entry from which a failed invocation continues.
+
+Nothing records which error ended a handler, and this rule doesn't need to know. It keeps every step
+and call, and forgets the failures that arrived after the last of them was recorded, because the
+handler has done nothing about those.
+
+*Work* is a command whose effect a rerun can't take back. A *failure* is a failed step or call, a
+cancellation, or a timer that fired during work that never finished.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Literal, NamedTuple
+
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from perdure.admin.api.rerun_safety.compensations import BUILTIN_PREFIX, read_operations
+from perdure.admin.api.rerun_safety.rerun_points import find_undone_span
+from perdure.admin.api.rerun_safety.started_steps import has_started_step
+from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.engine.invocations.children import calls_in
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL, is_cancel_signal
+from perdure.engine.outcomes import ALREADY_INVOKED
+from perdure.engine.tables.journal import Entry
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType as T
+from perdure.proto.journal_commands import decode_entry
+from perdure.proto.runs import TASK_REPORT, USER_STEP_FIELD, is_internal_name
+from perdure.proto.step_marks import MARK_BASE
+
+_WORK = (
+    T.RUN_COMMAND,
+    T.CALL_COMMAND,
+    T.ONE_WAY_CALL_COMMAND,
+    T.COMPLETE_AWAKEABLE_COMMAND,
+    T.SEND_SIGNAL_COMMAND,
+)
+_WRITES = (T.SET_STATE_COMMAND, T.CLEAR_STATE_COMMAND, T.CLEAR_ALL_STATE_COMMAND)
+_AWAITED = (T.RUN_COMMAND, T.CALL_COMMAND)
+_RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION)
+
+
+class HandlerTraits(NamedTuple):
+    """What decides whether a command counts as work."""
+
+    # An object's writes stand, whereas a rerun rolls back those of a workflow.
+    is_object: bool = False
+    # Only perdure's SDK records steps of its own.
+    is_perdure_sdk: bool = True
+    # A Django task that was interrupted reports its own end in a step.
+    is_task: bool = False
+
+
+class FailurePoint(NamedTuple):
+    """How many entries to retain, and the callees that have to continue first.
+
+    If ``restarts_saga`` is true, ``cut`` is the start of a block that has been compensated.
+    """
+
+    cut: int
+    callees: tuple[InvocationId, ...] = ()
+    restarts_saga: bool = False
+
+
+class Obstacle(NamedTuple):
+    """Why an invocation can't continue. ``detail`` says what is wrong with a callee."""
+
+    code: Literal["went_on", "at_most_once", "callee_skipped", "state_changed"]
+    detail: str = ""
+
+
+class _Result(NamedTuple):
+    entry: int
+    failure: pb.Failure | None
+
+
+def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoint | Obstacle:
+    """Returns where the completed run with this journal can continue, or why it can't."""
+    work = {at: each for at, entry in enumerate(journal) if (each := _as_work(entry, traits))}
+    awaited = {at: work[at].result_completion_id for at in work if journal[at].type in _AWAITED}
+    results = _read_results(journal)
+    last, undone = max(work, default=0), find_undone_span(journal)
+    if undone is not None and all(
+        getattr(work[at], "undoes_from", 0) for at in work if at >= undone.stop
+    ):
+        return _restart_saga(journal, undone.start, awaited, results)
+    failures = _find_failures(journal, awaited, results)
+    cut = min((at for at in failures if at > last), default=None)
+    if cut is None and (failures or undone is not None):
+        return Obstacle("went_on")
+    if cut is None:
+        outputs = (at for at, entry in enumerate(journal) if entry.type == T.OUTPUT_COMMAND)
+        cut = next(outputs, len(journal))
+    pending = _find_pending(awaited, results, cut)
+    if _may_have_run(journal, {awaited[at] for at in pending}):
+        return Obstacle("at_most_once")
+    return _with_callees(journal, cut, pending)
+
+
+def _as_work(entry: Entry, traits: HandlerTraits) -> Any:
+    """Returns the message of a command that counts as work, or else None."""
+    if entry.type not in _WORK and not (traits.is_object and entry.type in _WRITES):
+        return None
+    message: Any = decode_entry(entry.type, entry.payload)
+    if entry.type == T.RUN_COMMAND:
+        return None if _is_bookkeeping(message, traits) else message
+    if entry.type == T.SEND_SIGNAL_COMMAND and message.idx == CANCEL_SIGNAL:
+        return None  # ``_with_callees`` deals with cancelled calls.
+    return None if getattr(message, "service_name", "").startswith(BUILTIN_PREFIX) else message
+
+
+def _is_bookkeeping(step: pb.RunCommandMessage, traits: HandlerTraits) -> bool:
+    if traits.is_task and step.name == TASK_REPORT:
+        return True
+    if not (traits.is_perdure_sdk and is_internal_name(step.name)):
+        return False
+    fields = UnknownFieldSet(step)
+    return all(fields[at].field_number != USER_STEP_FIELD for at in range(len(fields)))
+
+
+def _read_results(journal: Sequence[Entry]) -> dict[int, _Result]:
+    """Returns the results of steps and calls, by completion ID."""
+    results = {}
+    for at, entry in enumerate(journal):
+        if entry.type in _RESULTS:
+            message = pb.NotificationMessage.FromString(entry.payload)
+            failure = message.failure if message.HasField("failure") else None
+            results[message.completion_id] = _Result(at, failure)
+    return results
+
+
+def _find_failures(
+    journal: Sequence[Entry], awaited: dict[int, int], results: dict[int, _Result]
+) -> list[int]:
+    ended = (results[id] for id in awaited.values() if id in results)
+    failures = [each.entry for each in ended if each.failure is not None]
+    unfinished = min((at for at, id in awaited.items() if id not in results), default=len(journal))
+    return failures + [
+        at
+        for at, entry in enumerate(journal)
+        if is_cancel_signal(entry) or (at > unfinished and entry.type == T.SLEEP_COMPLETION)
+    ]
+
+
+def _find_pending(awaited: dict[int, int], results: dict[int, _Result], cut: int) -> set[int]:
+    """Returns the entries of the retained steps and calls whose result the new run won't have."""
+    return {
+        at
+        for at, id in awaited.items()
+        if at < cut
+        and (id not in results or (results[id].entry >= cut and results[id].failure is not None))
+    }
+
+
+def _may_have_run(journal: Sequence[Entry], ids: set[int]) -> bool:
+    """Returns whether any of these steps is at most once, and may have had its side effect."""
+    marks = [
+        entry
+        for entry in journal
+        if entry.type == T.RUN_COMPLETION
+        and pb.NotificationMessage.FromString(entry.payload).completion_id - MARK_BASE in ids
+    ]
+    return has_started_step(marks)
+
+
+def _with_callees(journal: Sequence[Entry], cut: int, pending: set[int]) -> FailurePoint | Obstacle:
+    signals = (e.payload for e in journal if e.type == T.SEND_SIGNAL_COMMAND)
+    messages = map(pb.SendSignalCommandMessage.FromString, signals)
+    cancelled = {each.target_invocation_id for each in messages if each.idx == CANCEL_SIGNAL}
+    calls = [each for each in calls_in(journal) if each.index in pending]
+    for call in calls:
+        if format_invocation_id(call.callee) in cancelled:
+            return Obstacle("callee_skipped", "it was cancelled")
+        if call.result is not None and call.result.failure.message == ALREADY_INVOKED.message:
+            return Obstacle("callee_skipped", "it is a workflow that somebody else has started")
+    return FailurePoint(cut, tuple(dict.fromkeys(each.callee for each in calls)))
+
+
+def _restart_saga(
+    journal: Sequence[Entry], cut: int, awaited: dict[int, int], results: dict[int, _Result]
+) -> FailurePoint | Obstacle:
+    pending = {awaited[at] for at in _find_pending(awaited, results, cut)}
+    if _may_have_run(journal, pending) or has_started_step([*journal[cut:]]):
+        return Obstacle("at_most_once")
+    # The call wouldn't be made again, and the saga may have undone its first steps.
+    calls = (each for each in read_operations([*journal]) if each.entry >= cut)
+    if any(each.has_failed and each.may_be_shared and not each.is_compensation for each in calls):
+        reason = "it may be shared or run only once, and it failed in a saga that has compensated"
+        return Obstacle("callee_skipped", reason)
+    return FailurePoint(cut, restarts_saga=True)

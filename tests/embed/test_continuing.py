@@ -1,0 +1,495 @@
+"""Continuing from a failure repeats no completed step, and keeps the failed step's key."""
+
+import asyncio
+import sqlite3
+from collections import Counter
+from contextlib import closing, suppress
+
+import pytest
+from tests.embed.admin_requests import admin
+
+from perdure import (
+    Object,
+    Retry,
+    Saga,
+    Service,
+    TerminalError,
+    Workflow,
+    create_step_table,
+    current_step,
+    handler,
+    state,
+    step,
+    sync,
+)
+from perdure.sdk.steps.step_options import DeclaredSteps
+
+shop = Service("ContinuedShop", elsewhere=True)
+blocking = sync.Service("ContinuedBlockingShop", elsewhere=True)
+done = list[str]()
+keys = dict[str, list[str]]()
+outages = set[str]()
+stalls = set[str]()
+
+
+@pytest.fixture(autouse=True)
+def _serve(durable, monkeypatch):
+    monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)
+    for each in (done, keys, outages, stalls):
+        each.clear()
+    outages.add("mail")
+    durable.serve(shop, blocking, Invoice, Account)
+
+
+def perform(name: str) -> None:
+    keys.setdefault(name, []).append(current_step().idempotency_key)
+    if name in outages:
+        raise TerminalError(f"no {name}")
+    if name in stalls:
+        raise ConnectionError(f"no {name} yet")
+    done.append(name)
+
+
+@step(retry=Retry(first=600))
+async def do(name: str) -> None:
+    perform(name)
+
+
+@step(at_most_once=True, retry=Retry(tries=1))
+async def do_at_most_once(name: str) -> None:
+    perform(name)
+
+
+async def plain() -> None:
+    await do("charge")
+    await do("mail")
+
+
+async def wrapped() -> None:
+    outages.add("coupon")
+    with suppress(TerminalError):
+        await do("coupon")
+    try:
+        await plain()
+    except TerminalError as error:
+        raise TerminalError("the order failed") from error
+
+
+async def own_error() -> None:
+    await do("charge")
+    if "mail" in outages:
+        raise TerminalError("no address")
+    await do("mail")
+
+
+async def bug() -> None:
+    await do("charge")
+    if "mail" in outages:
+        raise KeyError("address")
+    await do("mail")
+
+
+async def gathered() -> None:
+    await asyncio.gather(do("mail"), do("charge"))
+
+
+async def gathered_calls() -> None:
+    results = await asyncio.gather(job("mail"), job("charge"), return_exceptions=True)
+    if any(results):
+        raise TerminalError("an item failed")
+
+
+async def grouped() -> None:
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(do("charge"))
+            group.create_task(do("mail"))
+    except* TerminalError:
+        raise TerminalError("an item failed") from None
+
+
+async def after_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await do("charge")
+    await do("mail")
+
+
+async def after_at_most_once() -> None:
+    await do_at_most_once("charge")
+    await do("mail")
+
+
+async def call() -> None:
+    await order("plain")
+
+
+async def urgent_call() -> None:
+    await urgent("plain")
+
+
+async def refunded_workflow() -> None:
+    try:
+        await Invoice("a").run("plain")
+    except TerminalError:
+        await do("refund")
+        raise
+
+
+async def deep_call() -> None:
+    await order("workflow")
+
+
+async def workflow() -> None:
+    await Invoice("a").run("call")
+
+
+async def keyed() -> None:
+    await order.using(idempotency_key="a")("plain")
+
+
+async def object_call() -> None:
+    await Account("a").bill()
+
+
+async def blocking_call() -> None:
+    await order_blocking.start()
+
+
+async def timed() -> None:
+    await do("charge")
+    try:
+        async with asyncio.timeout(60):
+            await do("mail")
+    except TimeoutError:
+        raise TerminalError("too slow") from None
+
+
+async def timed_call() -> None:
+    try:
+        await asyncio.wait_for(order("plain"), 60)
+    except TimeoutError:
+        raise TerminalError("too slow") from None
+
+
+async def compensated() -> None:
+    await do("quote")
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await plain()
+
+
+async def compensated_call() -> None:
+    await do("greet")
+    await order("compensated")
+
+
+async def call_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await order("plain")
+
+
+async def workflow_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await Invoice("a").run("plain")
+
+
+async def refunded() -> None:
+    try:
+        await plain()
+    except TerminalError:
+        await do("refund")
+        raise
+
+
+async def refunded_by_caller() -> None:
+    try:
+        await order("plain")
+    except TerminalError:
+        await do("refund")
+        raise
+
+
+async def looped() -> None:
+    results = [*await asyncio.gather(do("mail"), return_exceptions=True), await do("charge")]
+    if any(results):
+        raise TerminalError("an item failed")
+
+
+async def unsure() -> None:
+    await do("charge")
+    await do_at_most_once("mail")
+
+
+async def two_calls() -> None:
+    await asyncio.gather(order("plain"), order("refunded"))
+
+
+@shop.handler(retry=Retry(tries=1), give_up=True)
+async def order(way: str) -> None:
+    await globals()[way]()
+
+
+@shop.handler(deadline=60)
+async def urgent(way: str) -> None:
+    await globals()[way]()
+
+
+@shop.handler
+async def job(name: str) -> None:
+    await do(name)
+
+
+@blocking.handler
+def order_blocking() -> None:
+    sync.wait(do("charge"))
+    sync.wait(do("mail"))
+
+
+class Invoice(Workflow, name="ContinuedInvoice", elsewhere=True):
+    @handler
+    async def run(self, way: str) -> None:
+        await globals()[way]()
+
+
+class Account(Object, name="ContinuedAccount", elsewhere=True):
+    events = state(factory=list[str])
+
+    @handler
+    async def bill(self) -> None:
+        self.events.append("started")
+        await plain()
+        self.events.append("billed")
+
+    @handler
+    async def note(self, event: str) -> list[str]:
+        self.events.append(event)
+        return self.events
+
+
+def fail(durable, target, *arguments):
+    run = durable.client.send(target, *arguments)
+    durable.advance(minutes=2)
+    assert "succeeded" not in {each.status for each in durable.client.list() if each.id == run.id}
+    return run
+
+
+def recover(durable, **filters):
+    """Ends the outages, continues every failed invocation, and returns the report."""
+    outages.clear()
+    stalls.clear()
+    return continue_failed(durable, **filters)
+
+
+def continue_failed(durable, **filters):
+    selection = durable.client.list(**{"status": "failed", **filters})
+    before = [*done]
+    forecast = selection.retry(from_failure=True, dry_run=True)
+    assert done == before
+    report = selection.retry(from_failure=True)
+    durable.advance(seconds=5)
+    assert (forecast.done, forecast.callees, report.failed) == (report.done, report.callees, 0)
+    return report
+
+
+def needing_review(report):
+    return {skip.code for skip in report.skips if skip.needs_review}
+
+
+def statuses(durable):
+    return Counter(each.status for each in durable.client.list())
+
+
+def check_finished(durable, report, callees=0):
+    assert (report.done, report.callees, needing_review(report)) == (1, callees, set())
+    assert sorted(done) == ["charge", "mail"]
+    assert len({*keys["mail"]}) == 1
+    assert {*statuses(durable)} <= {"failed", "succeeded", "cancelled"}
+    assert continue_failed(durable).done == 0
+
+
+@pytest.mark.parametrize("is_workflow", [False, True])
+@pytest.mark.parametrize(
+    "way", ["plain", "wrapped", "own_error", "gathered", "grouped", "after_saga"]
+)
+def test_only_the_unfinished_steps_run(durable, way, is_workflow):
+    fail(durable, Invoice("b").run if is_workflow else order, way)
+    check_finished(durable, recover(durable))
+    assert statuses(durable)["succeeded"] == 1
+
+
+@pytest.mark.parametrize("way", ["bug", "after_at_most_once"])
+def test_handler_continues_after_giving_up_or_an_at_most_once_step(durable, way):
+    fail(durable, order, way)
+    check_finished(durable, recover(durable))
+
+
+@pytest.mark.parametrize(
+    ("way", "callees"),
+    [
+        ("call", 1),
+        ("workflow", 2),
+        ("deep_call", 3),
+        ("keyed", 1),
+        ("object_call", 1),
+        ("blocking_call", 1),
+        ("gathered_calls", 1),
+    ],
+)
+def test_failed_calls_continue_with_their_caller(durable, way, callees):
+    fail(durable, order, way)
+    check_finished(durable, recover(durable), callees)
+    assert statuses(durable)["succeeded"] == callees + 1 + (way == "gathered_calls")
+
+
+@pytest.mark.parametrize("way", ["plain", "deep_call", "object_call"])
+def test_key_survives_several_failures(durable, way):
+    fail(durable, order, way)
+    assert continue_failed(durable).done == continue_failed(durable).done == 1
+    assert recover(durable).done == 1
+    assert done == ["charge", "mail"]
+    assert keys["mail"] == keys["mail"][:1] * 4
+
+
+def test_starting_over_afterward_gives_new_keys(durable):
+    fail(durable, order, "plain")
+    continue_failed(durable)
+    outages.clear()
+    durable.client.list(status="failed").retry()
+    durable.advance(seconds=5)
+    assert len({*keys["charge"]}) == len({*keys["mail"]}) == 2
+
+
+@pytest.mark.parametrize(
+    ("target", "way", "status"),
+    [(order, "timed", "failed"), (urgent, "plain", "cancelled"), (order, "urgent_call", "failed")],
+)
+def test_timeout_restarts_and_deadline_is_dropped(durable, target, way, status):
+    outages.clear()
+    stalls.add("mail")
+    fail(durable, target, way)
+    check_finished(durable, recover(durable, status=status), callees=way == "urgent_call")
+
+
+@pytest.mark.parametrize(("way", "callee"), [("object_call", "bill"), ("workflow", "run")])
+def test_call_is_left_to_its_unselected_caller(durable, way, callee):
+    run = fail(durable, order, way)
+    body = {"verb": "continue", "filter": {"handler": callee}, "dry_run": True}
+    (skip,) = admin(durable, "POST", "/perdure/jobs", body)["retry"]["skips"]
+    assert (skip["code"], skip["caller_ids"]) == ("unselected_caller", [run.id])
+
+
+@pytest.mark.parametrize("way", ["compensated", "compensated_call"])
+def test_compensated_block_runs_again_with_new_keys(durable, way):
+    fail(durable, order, way)
+    assert recover(durable).done == 1
+    assert done[-5:] == ["quote", "charge", "refund", "charge", "mail"]
+    assert len(done) == 5 + (way == "compensated_call")
+    assert len({*keys["charge"]}) == len({*keys["mail"]}) == 2
+
+
+def test_call_in_a_compensated_block_is_made_again(durable):
+    fail(durable, order, "call_in_saga")
+    assert recover(durable).done == 1
+    assert done == ["charge", "refund", "charge", "mail"]
+
+
+@pytest.mark.warns("compensation do failed")
+@pytest.mark.parametrize("way", ["compensated", "compensated_call"])
+def test_failed_compensation_finishes_first(durable, way):
+    outages.add("refund")
+    fail(durable, order, way)
+    assert recover(durable).done == 1
+    assert done[-5:] == ["quote", "charge", "refund", "charge", "mail"]
+    assert statuses(durable)["succeeded"] == 1 + (way == "compensated_call")
+
+
+@pytest.mark.parametrize(
+    ("way", "code"),
+    [
+        ("refunded", "went_on"),
+        ("refunded_by_caller", "went_on"),
+        ("refunded_workflow", "went_on"),
+        ("looped", "went_on"),
+        ("unsure", "at_most_once"),
+        ("two_calls", "callee_skipped"),
+        ("workflow_in_saga", "callee_skipped"),
+    ],
+)
+def test_nothing_starts_if_continuing_is_unsafe(durable, way, code):
+    fail(durable, order, way)
+    before = statuses(durable), [*done]
+    report = recover(durable)
+    assert (report.done, report.callees) == (0, 0)
+    assert code in needing_review(report)
+    assert (statuses(durable), done) == before
+
+
+@pytest.mark.parametrize(("target", "way"), [(order, "timed_call"), (urgent, "call")])
+def test_caller_of_a_cancelled_call_is_skipped(durable, target, way):
+    status = "cancelled" if target is urgent else "failed"
+    outages.clear()
+    stalls.add("mail")
+    fail(durable, target, way)
+    assert "callee_skipped" in needing_review(recover(durable, status=status))
+    assert done == ["charge"]
+
+
+def test_object_keeps_its_writes_and_stores_the_later_ones(durable):
+    fail(durable, Account("a").bill)
+    check_finished(durable, recover(durable))
+    assert durable.client.call(Account("a").note, "read") == ["started", "billed", "read"]
+
+
+def test_object_whose_state_has_changed_is_skipped(durable):
+    fail(durable, Account("a").bill)
+    durable.client.call(Account("a").note, "closed")
+    assert needing_review(recover(durable)) == {"state_changed"}
+    assert done == ["charge"]
+
+
+@pytest.mark.parametrize("verb", ["cancel", "kill"])
+@pytest.mark.parametrize("way", ["call", "deep_call", "keyed", "object_call"])
+def test_stopping_a_continued_caller_stops_its_callees(durable, way, verb):
+    fail(durable, urgent, way)
+    outages.clear()
+    stalls.add("mail")
+    assert continue_failed(durable).done == 1
+    getattr(durable.client.list(handler="urgent"), verb)()
+    stalls.clear()
+    durable.advance(hours=1)
+    assert done == ["charge"]
+    assert {*statuses(durable)} <= {"failed", "cancelled", "killed"}
+
+
+def test_once_step_that_committed_before_it_failed_is_not_repeated(durable, tmp_path):
+    class Connection(sqlite3.Connection):
+        def commit(self):
+            super().commit()
+            check_network()
+
+    def check_network():
+        if done and outages:
+            raise TerminalError("the connection was lost")
+
+    def connect():
+        check_network()
+        return closing(sqlite3.connect(tmp_path / "shop.db", factory=Connection))
+
+    create_step_table(connect)
+    books = Service("ContinuedBooks", elsewhere=True)
+
+    @step(once=connect, retry=Retry(tries=1))
+    def book(db) -> None:
+        done.append("book")
+
+    @books.handler
+    async def buy() -> None:
+        await book()
+
+    durable.serve(books)
+    fail(durable, buy)
+    assert recover(durable).done == 1
+    assert (done, statuses(durable)["succeeded"]) == (["book"], 1)
