@@ -6,6 +6,7 @@
  *   and links to `rerunAs`, the ID of an earlier rerun. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
+const REPEATS = "Completed steps and calls run again with new idempotency keys, so a payment or an email can be repeated.";
 
 /** @type {Record<string, Action>} */
 export const ACTIONS = {
@@ -18,19 +19,29 @@ export const ACTIONS = {
     question: "The invocation will continue on any host that has a worker. Files written by its completed steps on the previous host won't be available there.",
   },
   pause: { verb: "pause", title: "Pause", done: "Paused" },
+  continue: {
+    ...{ verb: "continue", title: "Continue from failure", done: "Continued", isMain: true, button: "Continue" },
+    question: "Completed steps keep their results, and a failed step runs again with the same idempotency key, on the latest version. "
+      + "Only a saga that has compensated runs again from its start.",
+  },
+  "start-over": {
+    ...{ verb: "restart-as-new", query: { from_entry: "0" }, title: "Start over", done: "Started over", isDanger: true, button: "Start over" },
+    heading: "Start this invocation over?",
+    question: `The invocation runs from the start on the latest version. ${REPEATS} At-most-once steps also run again.`,
+  },
   "restart-as-new": { verb: "restart-as-new", title: "Rerun", done: "Rerun started" },
   "restart-from": {
-    ...{ verb: "restart-as-new", title: "Rerun from here", done: "Rerun started from this step", button: "Rerun" },
+    ...{ verb: "restart-as-new", title: "Rerun from here", done: "Rerun started from this step", button: "Rerun from here" },
     heading: "Rerun from this step?",
     question: "Earlier results are reused. This step and all later steps run again on the latest version. For a workflow, the new run replaces this one.",
   },
   interrupt: {
-    ...{ verb: "restart-as-new", query: { from_entry: "0", interrupt: "true" }, title: "Rerun", done: "Rerun started", isDanger: true, button: "Stop and rerun" },
+    ...{ verb: "restart-as-new", query: { from_entry: "0", interrupt: "true" }, title: "Stop and rerun", done: "Rerun started", isDanger: true, button: "Stop and rerun" },
     heading: "Stop this invocation and rerun it from the start?",
     question: `The current run stops without cleaning up, and the invocations that it called are cancelled. Once its running steps have stopped, all steps run again on the latest version. ${KEPT}`,
   },
   "interrupt-from": {
-    ...{ verb: "restart-as-new", query: { interrupt: "true" }, title: "Rerun from here", done: "Rerun started from this step", isDanger: true, button: "Stop and rerun" },
+    ...{ verb: "restart-as-new", query: { interrupt: "true" }, title: "Stop and rerun from here", done: "Rerun started from this step", isDanger: true, button: "Stop and rerun from here" },
     heading: "Stop this invocation and rerun it from this step?",
     question: `The current run stops without cleaning up. Earlier results are reused and earlier calls continue, but calls from this step on are cancelled. Once running steps have stopped, this step and all later steps run again on the latest version. ${KEPT}`,
   },
@@ -55,9 +66,12 @@ export const ACTIONS = {
 export const JOB_ACTIONS = {
   ...ACTIONS,
   retry: {
-    ...{ verb: "retry", title: "Retry failed", done: "Retried" },
-    question: "Each invocation runs from the start on the latest version. It is skipped if it has already been retried, if its caller also failed, "
-      + "or if a retry could repeat an at-most-once step.",
+    ...{ verb: "retry", title: "Start over", done: "Started over" },
+    question: `Each failed invocation runs from the start on the latest version. ${REPEATS} To keep that work, choose “Continue from failure”.`,
+  },
+  "restart-as-new": {
+    ...ACTIONS["restart-as-new"],
+    question: `Each invocation runs from the start, even if it has succeeded or has been rerun before. ${REPEATS}`,
   },
 };
 
@@ -93,6 +107,16 @@ export function overrideFor(refused, reason) {
 /** Whether an invocation has a run that a rerun would have to interrupt.
  * @param {string} status */
 export const canInterrupt = (status) => !["scheduled", "pending", "completed"].includes(status);
+
+/**
+ * Replaces a failed invocation's plain rerun with the two ways to recover it, the safe one first.
+ * @param {string[]} names  The actions that its status allows. Recovery needs a journal, as do a rerun and `purge-journal`.
+ * @returns {string[]}
+ */
+export function withRecovery(names) {
+  if (!names.includes("restart-as-new") && !names.includes("purge-journal")) return names;
+  return ["continue", "start-over", ...names.filter((name) => name !== "restart-as-new")];
+}
 
 /**
  * Returns the actions available in a status, with the most useful first.

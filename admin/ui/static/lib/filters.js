@@ -113,6 +113,22 @@ export function completions(text, { services, deployments }) {
   return words.slice(0, COMPLETIONS_MAX).map((word) => ({ word, text: before + word + (begun === undefined ? "" : " ") }));
 }
 
+/** The bulk actions that apply to completed invocations. */
+const AFTER_COMPLETION = ["continue", "retry", "restart-as-new", "purge"];
+
+/**
+ * Restricts a bulk action's filter to the invocations that its preview could have counted. An earlier bound is kept.
+ * @param {Record<string, string>} filter @param {string} verb @param {string} previewedAt  The server's time of the preview.
+ * @returns {Record<string, string>}
+ */
+export function boundedBy(filter, verb, previewedAt) {
+  const bounded = { ...filter };
+  for (const name of ["created_before", ...(AFTER_COMPLETION.includes(verb) ? ["completed_before"] : [])]) {
+    if (!filter[name] || Date.parse(previewedAt) < Date.parse(filter[name])) bounded[name] = previewedAt;
+  }
+  return bounded;
+}
+
 /**
  * Adds a value to a comma-separated list of exclusions.
  * @param {string | null} excluded @param {string} value @returns {string}

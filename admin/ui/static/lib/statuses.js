@@ -33,6 +33,10 @@ export function statusOf({ status, result }) {
   return /^killed/.test(message) ? "killed" : "failed";
 }
 
+/** Whether an invocation has ended with an error or missed its deadline, and so can continue from its failure.
+ * @param {Parameters<typeof statusOf>[0] & { cancel_reason?: string }} invocation */
+export const hasFailed = (invocation) => statusOf(invocation) === "failed" || (statusOf(invocation) === "cancelled" && invocation.cancel_reason === "deadline");
+
 /** @param {string} status @returns {Look} */
 export function lookOf(status) {
   return LOOKS[status] ?? { word: status, icon: "ready", tone: "calm" };

@@ -1,9 +1,9 @@
 // The invocation page: its status and cause, wait chain, actions and steps.
 
 import { useState } from "../vendor/libraries.js";
-import { actionsFor, canInterrupt } from "../lib/actions.js";
+import { actionsFor, canInterrupt, withRecovery } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
-import { statusOf } from "../lib/statuses.js";
+import { hasFailed, statusOf } from "../lib/statuses.js";
 import { capital, withoutIds } from "../lib/sentences.js";
 import { duration } from "../lib/times.js";
 import { Actions } from "../parts/actions.js";
@@ -44,7 +44,8 @@ export default function Invocation({ parts }) {
     why.reload();
   };
   const isUnderway = canInterrupt(found.status);
-  const names = [...(why.value?.actions ?? actionsFor(found.status)), ...(isUnderway ? ["interrupt"] : [])];
+  const allowed = [...(why.value?.actions ?? actionsFor(found.status)), ...(isUnderway ? ["interrupt"] : [])];
+  const names = hasFailed(found) ? withRecovery(allowed) : allowed;
   const isOnFormer = isStuck && latest && latest !== found.deployment;
   return html`
     <header class="subject">

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "../vendor/libraries.js";
 import { PARAMETERS, completions, excluding, formatFilter, parseFilter, splitPlain } from "../lib/filters.js";
 import { counted } from "../lib/sizes.js";
-import { VIEWS } from "../lib/statuses.js";
+import { VIEWS, hasFailed } from "../lib/statuses.js";
 import { instant, moment, range } from "../lib/times.js";
 import { useData } from "../parts/api.js";
 import { At, Empty, Heading, Missing, NotShown, Trouble } from "../parts/basics.js";
@@ -151,6 +151,8 @@ export default function Invocations() {
   // Plain text doesn't narrow the list yet, so a bulk action would reach more than it suggests.
   const isTargetClear = ids.length > 0 || !query.has("q");
   const filter = Object.fromEntries([...asked].filter(([name]) => name !== "order" && name !== "limit"));
+  const targets = ids.length ? rows.filter((row) => chosen.has(row.id)) : rows;
+  const isRecovery = targets.some(hasFailed) && targets.every((row) => row.status === "completed");
   /** @param {string} id @param {boolean} isChosen */
   function onChoose(id, isChosen) {
     const next = new Set(chosen);
@@ -217,7 +219,7 @@ export default function Invocations() {
     </div>`}
     ${cursor && lookedUntil && html`<p class="older muted" role="status">${isSearching ? "Searching" : "Searched"} back to <${At} at=${lookedUntil} />${isSearching ? " …" : "."}</p>`}
     ${cursor && !isSearching && html`<p class="older"><button type="button" onClick=${loadOlder}>Older</button></p>`}
-    ${isBulk && html`<${Bulk} ids=${ids} filter=${filter} verb=${VERBS[view.name]} onClose=${() => setBulk(false)} />`}
+    ${isBulk && html`<${Bulk} ids=${ids} filter=${filter} verb=${isRecovery ? "continue" : VERBS[view.name]} onClose=${() => setBulk(false)} />`}
   `;
 }
 

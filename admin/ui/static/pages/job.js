@@ -6,7 +6,7 @@ import { formatFilter } from "../lib/filters.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
 import { path, send, useData } from "../parts/api.js";
-import { Heading, Missing } from "../parts/basics.js";
+import { At, Heading, Missing } from "../parts/basics.js";
 import { Bulk } from "../parts/bulk.js";
 import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
@@ -36,7 +36,7 @@ export default function Job({ parts: [, id] }) {
   const isRunning = job.state === "running";
   if (!isRunning && every) setEvery(0);
   const took = (isRunning ? now.value : Date.parse(job.ended_at)) - Date.parse(job.started_at);
-  const filter = Object.entries(job.filter).filter(([name]) => !["order", "created_before"].includes(name));
+  const filter = Object.entries(job.filter).filter(([name]) => !["order", "created_before", "completed_before"].includes(name));
   return html`
     <header class="subject">
       <p class="subject-line muted"><a href="jobs">Jobs</a></p>
@@ -48,11 +48,12 @@ export default function Job({ parts: [, id] }) {
       <p class="muted">${duration(Math.max(took, 0))}${job.done > 0 && took > 1000 ? `, ${grouped(Math.round((job.done * 1000) / took))} per second` : ""}.
         ${isRunning ? " The job continues if you close this page." : ""}</p>
     </div>
-    ${filter.length > 0 && html`<p class="muted">Invocations matching <code>${formatFilter(job.filter) || filter.map(([name, value]) => `${name}: ${value}`).join(", ")}</code></p>`}
+    ${filter.length > 0 && html`<p class="muted">Invocations matching <code>${formatFilter(Object.fromEntries(filter)) || filter.map(([name, value]) => `${name}: ${value}`).join(", ")}</code>${
+      job.filter.created_before && html`, created before <${At} at=${job.filter.created_before} />`}</p>`}
     ${job.error && html`<p class="message bad" role="alert">${job.error}</p>`}
     ${job.failures.length > 0 && html`<section aria-labelledby="refused">
       <header class="section-head"><h2 id="refused">Rejected</h2><span class="space"></span>
-        ${!isRunning && html`<button type="button" onClick=${() => retry(true)}>Retry rejected</button>`}</header>
+        ${!isRunning && html`<button type="button" onClick=${() => retry(true)}>Try these again</button>`}</header>
       <table class="rows" aria-label="Rejected"><tbody>${job.failures.map((/** @type {any} */ each) => html`<tr>
         <td>${each.reason}</td><td class="end number">${grouped(each.count)}</td>
         <td class="end"><a href=${address(["invocations", each.example])}>example</a></td>
@@ -60,7 +61,7 @@ export default function Job({ parts: [, id] }) {
     </section>`}
     <${RetryNotes} title="Skipped" notes=${job.skips} onInclude=${isRunning ? undefined : include} />
     <${RetryNotes} title="Warnings" notes=${job.warnings} />
-    ${included && html`<${Bulk} ids=${included.ids} verb="retry" include=${[included.include]} onClose=${() => include(null)} />`}
+    ${included && html`<${Bulk} ids=${included.ids} verb=${job.verb} include=${[included.include]} onClose=${() => include(null)} />`}
     ${isRetrying && html`<${Bulk} ids=${job.failed_ids} verb=${job.verb} onClose=${() => retry(false)} />`}
   `;
 }

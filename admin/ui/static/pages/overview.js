@@ -140,7 +140,7 @@ function Failures({ of, isComplete, deployments, onDone }) {
         <td class="end wide muted"><${Ago} at=${group.first_at} /></td>
         <td class="end">${group.count === 1 && isComplete
           ? html`<${Actions} id=${group.example} names=${[group.paused ? "resume" : "retry"]} onDone=${onDone} isSmall=${true} />`
-          : may("invocations") && html`<button type="button" class="in-row" onClick=${() => choose(group)}>${group.paused === group.count ? "Resume all" : "Retry all"}</button>`}</td>
+          : may("invocations") && html`<button type="button" class="in-row" onClick=${() => choose(group)}>Resume all</button>`}</td>
       </tr>`)}</tbody>
     </table>
     ${group && html`<${Bulk} verb="resume" onClose=${() => choose(null)}

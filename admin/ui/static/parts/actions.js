@@ -5,9 +5,12 @@ import { ACTIONS, overrideFor } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
 import { get, patch, path } from "./api.js";
 import { Dialog } from "./dialog.js";
-import { html } from "./html.js";
+import { html, lazy } from "./html.js";
 import { address } from "./place.js";
 import { may, session } from "./session.js";
+
+const Bulk = lazy(() => import("./bulk.js"), "Bulk");
+const JOB_POLL_MS = 300;
 
 /** @typedef {import("../lib/actions.js").Action} Action */
 /** @typedef {{ text: string, tone: string, link?: string, code?: string, override?: Action | null }} Outcome  `code` is an error code. */
@@ -63,6 +66,23 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
     onDone();
   }
 
+  /** Waits for the job that continues this invocation, and links to the new run or to the job's explanation. @param {string} jobId */
+  async function follow(jobId) {
+    setBusy(ACTIONS.continue.title);
+    try {
+      let job;
+      while ((job = await get(path`perdure/jobs/${jobId}`)).state === "running") await new Promise((resolve) => setTimeout(resolve, JOB_POLL_MS));
+      if (job.done) {
+        const rerun = (await get(path`perdure/invocations/${id}?last=1`)).rerun_as;
+        setOutcome({ text: ACTIONS.continue.done, tone: "good", link: rerun && rerun !== id ? address(["invocations", rerun]) : undefined });
+      } else setOutcome({ text: "Not continued", tone: "bad", link: address(["jobs", jobId]) });
+    } catch (error) {
+      showError(ACTIONS.continue, error);
+    }
+    setBusy(null);
+    onDone();
+  }
+
   if (!may("invocations")) return null;
   const offered = [...names.map((name) => ACTIONS[name]), overrideFor(ACTIONS.resume, failure), outcome?.override].flatMap((each) => each ?? []);
   // If the cluster's label is red, the user must type it to confirm an irreversible action.
@@ -77,7 +97,8 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
       ${outcome && (outcome.link ? html`<a href=${outcome.link}>${outcome.text}: open</a>` : outcome.text)}
       ${outcome?.code && html` <a href=${address(["docs", "errors", outcome.code])}>Learn more</a>`}
     </span>
-    ${asked && html`<${Dialog} title=${asked.heading ?? `${asked.title} this invocation?`} onClose=${() => ask(null)}>
+    ${asked === ACTIONS.continue && html`<${Bulk} ids=${[id]} verb="continue" isSingle=${true} onStart=${follow} onClose=${() => ask(null)} />`}
+    ${asked && asked !== ACTIONS.continue && html`<${Dialog} title=${asked.heading ?? `${asked.title} this invocation?`} onClose=${() => ask(null)}>
       ${asked.reason && html`<pre tabindex="0">${asked.reason.split("\n").map(visible).join("\n")}</pre>`}
       ${asked.rerunAs && html`<p class="message" role="alert">This invocation was already rerun as <a href=${address(["invocations", asked.rerunAs])}>${asked.rerunAs}</a>.</p>`}
       <p>${asked.question}</p>

@@ -3,19 +3,26 @@
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { JOB_ACTIONS } from "../lib/actions.js";
+import { boundedBy } from "../lib/filters.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { send } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 import { address, go } from "./place.js";
+import { LeftTo } from "./retry-notes.js";
 
 const TYPED_FROM = 100;
 const FORECASTS = { skips: "will be skipped", failures: "will be rejected", warnings: "with a warning" };
-const VERBS = ["resume", "pause", "start", "retry", "restart-as-new", "cancel", "kill", "purge"];
+/** What each kind of retry does, for its forecast. @type {Record<string, string>} */
+const RETRIES = { continue: "will continue", retry: "will start over" };
+const VERBS = ["resume", "pause", "start", "continue", "retry", "restart-as-new", "cancel", "kill", "purge"];
 
-/** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, include?: string[], onClose: () => void }} props
- *   Pass either `filter`, with the admin API's list parameters, or `ids`. */
-export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|unresolved/.test(filter.result ?? "") ? "retry" : "resume", include = [], onClose }) {
+/** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, include?: string[], isSingle?: boolean, onStart?: (id: string) => void, onClose: () => void }} props
+ *   Pass either `filter`, with the admin API's list parameters, or `ids`. `isSingle` confirms one action on one invocation.
+ *   `onStart` receives the job's ID, and opens its page by default. */
+export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = [], isSingle = false, onStart = (id) => go(address(["jobs", id])), onClose }) {
+  // The list behind the dialog keeps updating, but the job must get the selection that was previewed.
+  const [selection] = useState(ids.length ? { ids } : { filter });
   const [verb, setVerb] = useState(first);
   const [known, setPreview] = useState({ verb, preview: /** @type {any} */ (null) });
   const preview = known.verb === verb ? known.preview : null;
@@ -24,7 +31,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|un
   const [isBusy, setBusy] = useState(false);
   const [isLatest, setLatest] = useState(false);
   const version = verb === "resume" && isLatest ? { deployment: "latest" } : {};
-  const wanted = { verb, ...(ids.length ? { ids } : { filter }), ...version, ...(verb === "retry" ? { include } : {}) };
+  const wanted = { verb, ...selection, ...version, ...(verb in RETRIES ? { include } : {}) };
 
   useEffect(() => {
     const abort = new AbortController();
@@ -40,9 +47,10 @@ export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|un
     event.preventDefault();
     setBusy(true);
     try {
-      const job = await send("POST", "perdure/jobs", wanted);
+      const bounds = selection.filter && { filter: boundedBy(selection.filter, verb, preview.previewed_at) };
+      const job = await send("POST", "perdure/jobs", { ...wanted, ...bounds });
       onClose();
-      go(address(["jobs", job.id]));
+      onStart(job.id);
     } catch (problem) {
       setError(/** @type {Error} */ (problem).message);
       setBusy(false);
@@ -55,23 +63,28 @@ export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|un
   const mayMatch = preview?.count > 0 || preview?.has_more;
   const isTyped = mayMatch && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
-  return html`<${Dialog} title="Bulk action" onClose=${onClose}>
+  const forecast = preview?.retry;
+  const affected = forecast && !forecast.has_more ? forecast.done : preview?.count;
+  // The job's page is where a skip can be overridden, so only a skip that can't be makes the job pointless.
+  const isRefused = isSingle && affected === 0 && !forecast?.skips.some((/** @type {any} */ each) => each.include);
+  return html`<${Dialog} title=${isSingle ? `${title}?` : "Bulk action"} onClose=${onClose}>
     <form onSubmit=${submit}>
-      <label class="field">Action
+      ${!isSingle && html`<label class="field">Action
         <select value=${verb} onChange=${(/** @type {any} */ event) => setVerb(event.target.value)}>
           ${VERBS.map((each) => html`<option value=${each}>${JOB_ACTIONS[each].title}</option>`)}
         </select>
-      </label>
+      </label>`}
       ${question && html`<p class="muted">${question}</p>`}
       ${verb === "resume" && html`<label class="check"><input type="checkbox" checked=${isLatest} onChange=${(/** @type {any} */ event) => setLatest(event.target.checked)} />Use the latest version of the service</label>`}
       ${!preview && !error && html`<p class="loading" role="status">Counting …</p>`}
       ${preview && html`<div class="preview">
         <p><strong>${counted(preview.count, "invocation")}${preview.has_more ? " or more" : ""}</strong></p>
         <ul class="plain">${preview.services.map((/** @type {any} */ each) => html`<li class="muted">${each.service} <span class="number">${grouped(each.count)}</span></li>`)}</ul>
-        ${(ids.length || !preview.retry) && preview.skips?.map((/** @type {any} */ each) => html`<p class="muted">${grouped(each.count)} will be skipped: ${each.reason}.</p>`)}
-        ${preview.retry && html`<ul class="plain" aria-label="Forecast">
-          <li>${grouped(preview.retry.done)}${preview.retry.has_more ? " or more" : ""} will be retried.</li>
-          ${Object.entries(FORECASTS).map(([name, words]) => preview.retry[name].map((/** @type {any} */ each) => html`<li class="muted">${grouped(each.count)} ${words}: ${each.reason}</li>`))}
+        ${(selection.ids || !forecast) && preview.skips?.map((/** @type {any} */ each) => html`<p class="muted">${grouped(each.count)} will be skipped: ${each.reason}.</p>`)}
+        ${forecast && html`<ul class="plain" aria-label="Forecast">
+          <li>${grouped(forecast.done)}${forecast.has_more ? " or more" : ""} ${RETRIES[verb]}${forecast.callees ? `, along with ${counted(forecast.callees, "failed call")}` : ""}.</li>
+          ${Object.entries(FORECASTS).map(([name, words]) => forecast[name].map((/** @type {any} */ each) => html`<li class="muted">
+            ${grouped(each.count)} ${words}: ${each.reason}<${LeftTo} note=${each} /></li>`))}
         </ul>`}
       </div>`}
       ${isTyped && html`<label class="field">Type ${number} to confirm
@@ -80,8 +93,8 @@ export function Bulk({ filter = {}, ids = [], verb: first = /failed|cancelled|un
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <div class="dialog-buttons">
         <button type="button" onClick=${onClose}>Back</button>
-        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || (isTyped && typed !== number)}>
-          ${title}${preview?.count ? ` ${grouped(preview.count)}${preview.has_more ? "+" : ""}` : ""}
+        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || isRefused || (isTyped && typed !== number)}>
+          ${verb === "continue" ? JOB_ACTIONS.continue.button : title}${affected && !isSingle ? ` ${grouped(affected)}${preview.has_more ? "+" : ""}` : ""}
         </button>
       </div>
     </form>

@@ -33,12 +33,15 @@ export function FailedGroups({ data }) {
           <td class="wide name-cell">${name}</td>
           <td class="end number">${countText(group.count, isComplete)}<span class="narrow"> ${isOne ? "invocation" : "invocations"}</span></td>
           <td class="end wide muted"><${Ago} at=${group.last_at} /></td>
-          <td class="end">${may("invocations") && html`<button type="button" class="in-row" onClick=${() => choose(group)}>${isOne ? "Retry" : "Retry all"}</button>`}</td>
+          <td class="end">${may("invocations") && html`<div class="recovery">
+            <button type="button" class="in-row main" onClick=${() => choose({ verb: "continue", filter: group.filter })}>Continue from failure</button>
+            <button type="button" class="in-row" onClick=${() => choose({ verb: "retry", filter: group.filter })}>Start over</button>
+          </div>`}</td>
         </tr>`;
       })}</tbody>
     </table>`}
     ${groups.length > shown && html`<p class="older"><button type="button" onClick=${() => show(Infinity)}>Show ${counted(groups.length - shown, "more error")}</button></p>`}
     ${isComplete === false && html`<p class="muted">Not all failures were checked, so the full list may have ${groups.length ? "more" : "some that need a retry"}.</p>`}
-    ${chosen && html`<${Bulk} verb="retry" filter=${chosen.filter} onClose=${() => choose(null)} />`}
+    ${chosen && html`<${Bulk} verb=${chosen.verb} filter=${chosen.filter} onClose=${() => choose(null)} />`}
   </section>`;
 }
