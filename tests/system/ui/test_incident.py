@@ -25,11 +25,11 @@ def wait_until_listed(running: RunningProgram, query: str, count: int) -> None:
 
 
 def retry(visitor: Visitor, text: str, count: int) -> Any:
-    """Retries the overview's group that contains ``text``, and returns the job's page."""
+    """Starts over the overview's group that contains ``text``, and returns the job's page."""
     page = visitor.open("")
     row = page.get_by_role("table", name="Failed").get_by_role("row").filter(has_text=text)
-    row.get_by_role("button").click()
-    page.get_by_text(f"{count} will be retried.").wait_for()
+    row.get_by_role("button", name="Start over").click()
+    page.get_by_text(f"{count} will start over.").wait_for()
     page.locator("dialog button[type=submit]").click()
     page.get_by_role("heading", name="done").wait_for()
     return page

@@ -22,6 +22,11 @@ def _open_failed_sale(visitor, running, *, can_refund):
     return page
 
 
+def _start_over(page):
+    page.get_by_role("button", name="Start over").click()
+    page.get_by_role("dialog").get_by_role("button", name="Start over").click()
+
+
 def _expect_one_refusal(visitor):
     (fault,) = visitor.faults
     assert "422" in fault
@@ -32,11 +37,11 @@ def test_refused_rerun_can_be_forced(visitor, running):
     page = _open_failed_sale(visitor, running, can_refund=False)
     override = page.get_by_role("button", name="Rerun anyway")
     assert override.count() == 0
-    page.get_by_role("button", name="Rerun", exact=True).click()
+    _start_over(page)
     override.click()
     assert "hasn't been undone" in page.get_by_role("dialog").inner_text()
     page.get_by_role("button", name="Force rerun").click()
-    page.get_by_role("link", name="Rerun started").wait_for()
+    page.get_by_role("link", name="Started over").wait_for()
     assert override.count() == 0
     _expect_one_refusal(visitor)
     page.reload()
@@ -46,9 +51,9 @@ def test_refused_rerun_can_be_forced(visitor, running):
 def test_second_rerun_asks_and_links_to_the_first(visitor, running):
     page = _open_failed_sale(visitor, running, can_refund=True)
     original = f"perdure/invocations/{page.url.rpartition('/')[2]}"
-    rerun, dialog = page.get_by_role("button", name="Rerun", exact=True), page.get_by_role("dialog")
-    rerun.click()
-    page.get_by_role("link", name="Rerun started").wait_for()
+    rerun, dialog = page.get_by_role("button", name="Start over"), page.get_by_role("dialog")
+    _start_over(page)
+    page.get_by_role("link", name="Started over").wait_for()
     first = running.admin("GET", original)["rerun_as"]
     page.get_by_role("button", name="ship").click()
     for button in (rerun, page.get_by_role("button", name="Rerun from here")):
@@ -58,7 +63,7 @@ def test_second_rerun_asks_and_links_to_the_first(visitor, running):
     assert running.admin("GET", original)["rerun_as"] == first
     rerun.click()
     with page.expect_response(lambda response: response.request.method == "PATCH"):
-        dialog.get_by_role("button", name="Rerun").click()
+        dialog.get_by_role("button", name="Start over").click()
     second = running.admin("GET", original)["rerun_as"]
     assert second != first
     rerun.click()
