@@ -11,7 +11,14 @@ import msgspec
 
 from perdure.admin.error_patterns import pattern_of
 from perdure.admin.maintenance.checks.problems import check_problems
-from perdure.admin.maintenance.problem_text import compose, link, linked_problem, list_spans, moment
+from perdure.admin.maintenance.problem_text import (
+    compose,
+    link,
+    linked_problem,
+    list_spans,
+    mismatch,
+    moment,
+)
 from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, list_names
 from perdure.admin.maintenance.stalls import Stall, stall_problems
 from perdure.core.ids import format_invocation_id
@@ -46,8 +53,8 @@ class Incompatibility(msgspec.Struct, frozen=True):
 class MissingHost(msgspec.Struct, frozen=True):
     """A group of invocations that are waiting for a worker on a specific host.
 
-    ``example`` identifies one of the invocations. Both ``example`` and ``pools`` are filled in only
-    for the hosts with the most waiting invocations.
+    ``example`` identifies one of the invocations. Only the hosts with the most waiting invocations
+    have more than ``host`` and ``count`` filled in.
     """
 
     host: str
@@ -55,6 +62,8 @@ class MissingHost(msgspec.Struct, frozen=True):
     example: str = ""
     # The pools and scopes in which the invocations hold slots.
     pools: tuple[str, ...] = ()
+    # True if the call of ``example`` specified the host.
+    is_named: bool = False
 
 
 class HandlerFindings(msgspec.Struct, frozen=True):
@@ -164,16 +173,15 @@ def _of_incompatibility(group: Incompatibility) -> Problem:
         "1 invocation is" if group.count == 1 else f"{group.count} invocations are",
         link("invocation", group.example),
         link("service", group.handler),
-        group.message,
+        group.message if group.message == _NO_HANDLER else mismatch(group.handler, group.message),
     )
     advice = compose(
         "deploy a version that is compatible with the journal, such as the previous one (see "
         "`perdure check`), or cancel or kill the invocation"
     )
-    # A button for the example would seem to apply to the whole group.
-    verbs = ("cancel", "kill") if group.count == 1 else ()
-    actions = [ProblemAction(verb, "invocation", group.example) for verb in verbs]
-    return linked_problem(Severity.WARNING, what, advice, actions=actions)
+    # There are no buttons, because a deploy fixes this without losing the invocations.
+    page_advice = compose("roll back, or deploy code that is compatible with the journal")
+    return linked_problem(Severity.WARNING, what, advice, page_advice)
 
 
 def _message(session: InvocationSession) -> str:
@@ -189,12 +197,15 @@ def _message(session: InvocationSession) -> str:
 
 def _describe_host(host: str, count: int, waits: list[HostWait]) -> MissingHost:
     examples = [wait.read_example() for wait in waits]
-    pools = {pool for _, flow in examples if flow for pool in (flow.scope, *flow.pools) if pool}
-    return MissingHost(host, count, format_invocation_id(examples[0][0]), tuple(sorted(pools)))
+    flows = [each.flow for each in examples if each.flow]
+    pools = sorted({pool for flow in flows for pool in (flow.scope, *flow.pools) if pool})
+    first = examples[0]
+    return MissingHost(host, count, format_invocation_id(first.id), (*pools,), first.is_host_named)
 
 
 def _host_problems(hosts: tuple[MissingHost, ...], name: str) -> Iterator[Problem]:
-    for host, count, example, pools in map(msgspec.structs.astuple, hosts[:_HOSTS_LISTED_MAX]):
+    for group in hosts[:_HOSTS_LISTED_MAX]:
+        host, count, example, pools, is_named = msgspec.structs.astuple(group)
         waiting = "1 invocation is" if count == 1 else f"{count} invocations are"
         subject = f"{waiting} waiting on {name} for a worker on host {host}"
         what = compose("{}, for example {}", subject, link("invocation", example))
@@ -202,14 +213,15 @@ def _host_problems(hosts: tuple[MissingHost, ...], name: str) -> Iterator[Proble
             listed = list_spans(link("pool", pool) for pool in pools)
             what += compose(". This uses up slots in {}, which can delay other calls", listed)
         command = f"perdure invocations move --from {shlex.quote(host)} --to HOST"
-        # The web UI moves only one invocation at a time.
-        remedy = "move the invocation" if count == 1 else compose("run `{}`", command)
+        # The button moves one invocation to any host, but a call that names its host needs `--to`.
+        has_button = count == 1 and not is_named
+        remedy = "move the invocation" if has_button else compose("run `{}`", command)
         yield linked_problem(
             Severity.WARNING,
             what,
             compose(_HOST_ADVICE, f"run: {command}"),
             compose(_HOST_ADVICE, remedy),
-            [ProblemAction("move", "invocation", example)] if count == 1 else [],
+            [ProblemAction("move", "invocation", example)] if has_button else [],
         )
     if others := [each.host for each in hosts[_HOSTS_LISTED_MAX:]]:
         yield Problem(

@@ -47,6 +47,11 @@ def link_target(target: str) -> Spans:
     return link("service", f"{target.partition('/')[0]}/{target.rpartition('/')[2]}", target)
 
 
+def mismatch(handler: str, comparison: str) -> Spans:
+    """Marks the comparison of a handler's code with a journal, which the overview leaves out."""
+    return (TextSpan("mismatch", comparison, handler),)
+
+
 def moment(at_ms: int) -> Spans:
     return (TextSpan("time", format_time(at_ms)),)
 

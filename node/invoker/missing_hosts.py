@@ -20,6 +20,16 @@ from perdure.node.invoker.invocation_session import InvocationSession
 PARKED_SESSIONS_MAX = 1_000
 
 
+class WaitingInvocation(msgspec.Struct, frozen=True):
+    """An invocation that is waiting for a worker on its host."""
+
+    id: InvocationId
+    # The scope and pools. None if the invocation holds no slots or no longer exists.
+    flow: FlowControl | None = None
+    # True if the call specified the host.
+    is_host_named: bool = False
+
+
 class HostWait(msgspec.Struct, frozen=True):
     """Describes the invocations that are waiting for a worker on ``host``.
 
@@ -33,15 +43,14 @@ class HostWait(msgspec.Struct, frozen=True):
     queue: str = ""
     id: InvocationId | None = None
 
-    def read_example(self) -> tuple[InvocationId, FlowControl | None]:
-        """Returns the ID and flow control settings of the oldest waiting invocation.
-
-        The settings give the scope and pools. They are None if the invocation holds no slots or no
-        longer exists.
-        """
+    def read_example(self) -> WaitingInvocation:
+        """Returns the oldest waiting invocation."""
         id = self.id or self.store.invoked.first(self.queue)
         row = self.store.invocations.get(id)
-        return id, None if row is None or self.store.released_slots.get(id) else row.spec.flow
+        if row is None:
+            return WaitingInvocation(id)
+        flow = None if self.store.released_slots.get(id) else row.spec.flow
+        return WaitingInvocation(id, flow, bool(row.spec.host))
 
 
 class MissingHosts:

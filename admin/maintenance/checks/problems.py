@@ -6,7 +6,7 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from perdure.admin.maintenance.problem_text import compose, link, linked_problem
+from perdure.admin.maintenance.problem_text import compose, link, linked_problem, mismatch
 from perdure.admin.maintenance.problem_types import Problem, Severity, Spans
 from perdure.core.escaping import escape
 from perdure.proto import check
@@ -30,9 +30,11 @@ def check_problems(report: CheckReport, name: str, stuck: Counter[str]) -> Itera
     for finding in findings[:_LISTED_MAX]:
         facts = ", ".join(" ".join(line.split()) for line in finding.text.splitlines())
         is_error = finding.severity == "error"
+        is_mismatch = is_error and finding.unit == "invocation"
+        details = mismatch(finding.target, facts) if is_mismatch else facts
         yield linked_problem(
             Severity.WARNING if is_error else Severity.NOTE,
-            compose("{}, with {}: {}", _summarize(finding), subject, facts),
+            compose("{}, with {}: {}", _summarize(finding), subject, details),
             compose("{} ({}: {})", compose(_REMEDY if is_error else _DETAILS), name, coverage),
         )
     if more := len(findings[_LISTED_MAX:]):

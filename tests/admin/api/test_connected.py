@@ -71,6 +71,9 @@ def test_code_that_does_not_fit_is_named_with_its_line(tmp_path: Path) -> None:
             )
             assert 'recorded #1 step "charge", now' in problem["what"]
             assert "shop.py:" in problem["what"] and "perdure check" in problem["advice"]
+            comparison = problem["what_spans"][-1]
+            assert (comparison["kind"], comparison["name"]) == ("mismatch", "Shop/buy")
+            assert "actions" not in problem
             before = node.admin("GET", f"perdure/invocations/{sent}")["attempt_count"]
             node.admin("PATCH", f"invocations/{sent}/resume")  # the code may differ by chance
             wait_for(

@@ -74,8 +74,12 @@ def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
         assert client.using(host="one").call(where) == "One"
         wait_for(
             lambda: json.dumps(node.admin("GET", "perdure/cluster")["problems"]),
-            lambda problems: "2 invocations are" in problems and "host typo" in problems,
+            lambda problems: "2 invocations are" in problems and late.id in problems,
         )
+        problems = node.admin("GET", "perdure/cluster")["problems"]
+        (alone,) = (each for each in problems if late.id in each["what"])
+        assert "actions" not in alone  # The Move button would pick an arbitrary host.
+        assert any("--to HOST" in span["text"] for span in alone["advice_spans"])
         assert "host typo" in node.admin("GET", f"perdure/invocations/{moved.id}/why")["sentence"]
 
         cancelled.cancel()

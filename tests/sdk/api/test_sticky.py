@@ -71,7 +71,8 @@ def test_invocations_wait_for_their_host_until_they_are_moved(
         with worker_on_host(program, node, "two", "--version=1"):
             wake_without_host(node, moved)
             problems = node.admin("GET", "perdure/cluster")["problems"]
-            assert any("a worker on host one" in each["what"] for each in problems)
+            (problem,) = (each for each in problems if "a worker on host one" in each["what"])
+            assert problem["actions"] == [{"verb": "move", "kind": "invocation", "name": moved}]
             node.admin("PATCH", f"perdure/invocations/{moved}/move")
             assert node.attach(moved) == ["one", "two"]
 

@@ -5,7 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 from tests.sdk.connected_processes import Server, connected, write_program
+from tests.support.polling import wait_for
 from tests.system.ui.conftest import PICTURES, Visitor
+
+from perdure import Service, SyncClient
 
 pytestmark = pytest.mark.long
 
@@ -84,6 +87,45 @@ def test_read_only_mode_has_no_buttons(browser, program, tmp_path):
         assert page.locator(".problems button").count() == 0
         pause.get_by_role("link", name="Mail/deliver").click()
         page.wait_for_url("**/services/Mail/deliver")
+
+
+def test_mismatch_appears_once(browser, program, tmp_path):
+    with visiting(browser, tmp_path) as (node, visitor):
+        with connected(program, node.ingress_url, "--grace", "0") as old:
+            id = node.call("Cart/ada/buy/send", True)["invocationId"]
+            wait_for(lambda: node.admin("GET", f"perdure/invocations/{id}")["journal"][1:], bool)
+            old.terminate()
+            old.wait(60)
+        program.write_text(PROGRAM.replace(repr(STEP), "'linger'"))
+        with connected(program, node.ingress_url):
+            wait_for(
+                lambda: node.admin("GET", "perdure/cluster")["problems"],
+                lambda problems: any("compatible code" in each["what"] for each in problems),
+            )
+            page = visitor.open("", width=1360)
+            problem = page.locator(".problems li", has_text="doesn't match the journal")
+            problem.wait_for()
+            page.screenshot(path=PICTURES / "mismatch.png")
+            text = page.locator("main").inner_text()
+            assert text.count("journal") == 1 and "linger" not in text
+            assert "Roll back or deploy compatible code" in problem.inner_text()
+            assert page.locator(".problems button").count() == 0
+            problem.locator("a", has_text="See what changed").click()
+            page.locator("h1 .mismatch", has_text="linger").wait_for()
+
+
+def test_call_that_names_its_host_has_no_move_button(browser, program, tmp_path):
+    mail = Service("Mail", elsewhere=True)
+
+    @mail.handler
+    async def deliver() -> None: ...
+
+    with visiting(browser, tmp_path) as (node, visitor), connected(program, node.ingress_url):
+        with SyncClient(node.ingress_url) as client:
+            client.using(host="attic").send(deliver)
+        problem = visitor.open("").locator(".problems li", has_text="host attic")
+        assert "perdure invocations move --from attic --to HOST" in problem.inner_text()
+        assert problem.locator("button").count() == 0
 
 
 def test_only_other_code_is_a_new_version(browser, program, tmp_path):

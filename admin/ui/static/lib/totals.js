@@ -1,6 +1,7 @@
 // Summaries of invocations for the overview.
 
 import { headline } from "./cluster.js";
+import { mismatchedHandler } from "./mismatches.js";
 import { counted, grouped } from "./sizes.js";
 import { lookOf } from "./statuses.js";
 
@@ -51,7 +52,7 @@ export function verdict(problems, overview, incompleteSagas = 0, failed = null) 
   }
   if (incompleteSagas > 0) return `${counted(incompleteSagas, "run")} left a saga incomplete in the last hour`;
   const warning = problems.find(({ severity }) => severity === "warning");
-  if (warning) return headline(warning.what);
+  if (warning) return mismatchedHandler(warning) ? "Some invocations can't continue" : headline(warning.what);
   // Totals also cover invocations that are in no group, such as those that an operator has paused.
   for (const status of ["backing-off", "paused"]) {
     const { count, text } = sum(overview.statuses ?? [], [status]);

@@ -2,6 +2,7 @@
 
 import { useState } from "../vendor/libraries.js";
 import { curve, percent, percentile, total } from "../lib/history.js";
+import { separateMismatches } from "../lib/mismatches.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { lookOf, VIEWS } from "../lib/statuses.js";
 import { duration } from "../lib/times.js";
@@ -35,6 +36,9 @@ const NUMBERS = [
   { title: "In flight", view: "flight", icon: "running", tone: "" },
 ];
 
+/** @param {{ severity: string }} problem */
+const isCritical = ({ severity }) => severity === "critical";
+
 export default function Overview() {
   const cluster = useData("perdure/cluster", { topics: "cluster" });
   const data = useData("perdure/overview", { topics: "overview" });
@@ -47,16 +51,17 @@ export default function Overview() {
   if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${data} what="the overview" />`;
   const failing = sum(found.statuses, ["backing-off"]);
   const incompleteSagas = history.value?.incomplete_sagas ?? 0;
+  const { mismatches, problems, failures } = separateMismatches(cluster.value.problems, found);
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
-    <${Heading} title=${title}><${Headline} text=${verdict(cluster.value.problems, found, incompleteSagas, failed.value)} /><//>
-    <${Problems} of=${cluster.value.problems} onDone=${cluster.reload} />
+    <${Heading} title=${title}><${Headline} text=${verdict(problems, { ...found, failures }, incompleteSagas, failed.value)} /><//>
+    <${Problems} of=${[...problems.filter(isCritical), ...mismatches, ...problems.filter((each) => !isCritical(each))]} onDone=${cluster.reload} />
     ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
     ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} />`}
     ${incompleteSagas > 0 && html`<${IncompleteSagas} count=${incompleteSagas} />`}
     ${found.deadlocks.length > 0 && html`<${Deadlocks} of=${found.deadlocks} />`}
-    ${found.failures.length > 0 && html`<${Failures} of=${found.failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
+    ${failures.length > 0 && html`<${Failures} of=${failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
     ${(failed.error || failed.value?.groups.length > 0 || failed.value?.is_complete === false) && html`<${FailedGroups} data=${failed} />`}
     ${found.queues.length > 0 && html`<${Queues} of=${found.queues} />`}
     ${may("cluster") && deployments.all?.length === 0 && found.services.length === 0

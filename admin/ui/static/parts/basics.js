@@ -84,6 +84,11 @@ export function Took({ from = "", to }) {
   return from && html`<span class="number">${text}</span>`;
 }
 
+/** A name from code, which wraps between its words, as in `send_receipt` or `sendReceipt`. @param {{ of: string }} props */
+export function Name({ of }) {
+  return of.split(/(?<=[^_./:][_./:])(?![_./:])|(?<=\p{Ll})(?=\p{Lu})/u).map((word, index) => (index ? [html`<wbr />`, word] : word));
+}
+
 /** Service / key / handler, linked to the invocation. @param {{ of: any, link?: boolean }} props */
 export function Target({ of, link = true }) {
   const text = html`<span class="service">${of.service}</span>${
@@ -167,6 +172,7 @@ const ProblemActions = lazy(() => import("./problem-actions.js"), "ProblemAction
 const LINKS = {
   invocation: (name) => address(["invocations", name]),
   status: (status) => address(["invocations"], { status }),
+  failing: (name) => address(["invocations"], { status: "backing-off,paused", service: name.split("/")[0], handler: name.split("/")[1] }),
   service: (name) => address(["services", ...name.split("/")]),
   pool: (find) => address(["limits"], { find }),
   schedule: (name) => address(["schedules", name]),
@@ -174,6 +180,7 @@ const LINKS = {
   subscription: (find) => address(["sources"], { find }),
   stream_subscription: (name) => address(["streams", "subscriptions", name]),
   worker: () => "workers",
+  cluster: () => "cluster",
   node: (name) => address(["cluster", "nodes", name]),
   partition: (name) => address(["cluster", "partitions", name]),
 };
