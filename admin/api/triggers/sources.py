@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_partition_parameter
-from perdure.admin.api.http.json_types import Count, Given
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_partitions
@@ -18,7 +18,7 @@ from perdure.admin.api.triggers.subscriptions import (
     rule_problem,
     source_partition_json,
 )
-from perdure.engine.tables.sources import is_handler_key, split_source_partition_key
+from perdure.engine.tables.sources import is_handler_key, parked_suffix, split_source_partition_key
 from perdure.node.access.permissions import Permission
 from perdure.node.sources.settings import split_sink
 
@@ -40,7 +40,8 @@ class SourceProgress(msgspec.Struct, kw_only=True):
 
     `records` counts the delivered records, `lag` the unread records, and `parked` the records that
     can't be turned into invocations. `problem` explains why nothing is being read. `waiting` lists
-    up to 20 blocked partitions, and `parked_part` is a partition that has parked records.
+    up to 20 blocked partitions. `parked_part` is the partition with the oldest parked record, and
+    `parked_at` is when that record was parked.
     """
 
     id: str
@@ -53,6 +54,7 @@ class SourceProgress(msgspec.Struct, kw_only=True):
     lag: Given[Count] = UNSET
     waiting: list[WaitingSourcePartition] = []
     parked_part: Given[str] = UNSET
+    parked_at: Given[Time] = UNSET
 
     def add(self, other: "SourceProgress") -> None:
         """Adds ``other``, which covers different source partitions, to these totals."""
@@ -62,7 +64,10 @@ class SourceProgress(msgspec.Struct, kw_only=True):
         if other.lag is not UNSET:
             self.lag = other.lag + (0 if self.lag is UNSET else self.lag)
         self.waiting = [*self.waiting, *other.waiting][:_WAITING_SHOWN]
-        self.parked_part = other.parked_part if self.parked_part is UNSET else self.parked_part
+        # A node of an earlier release reports the partition without a time.
+        is_older = other.parked_at and (not self.parked_at or other.parked_at < self.parked_at)
+        if is_older or self.parked_part is UNSET:
+            self.parked_part, self.parked_at = other.parked_part, other.parked_at
 
 
 class Sources(msgspec.Struct, kw_only=True):
@@ -118,7 +123,8 @@ async def _read(
 
     ``known`` holds the subscriptions that the caller may see, by ID. All others are skipped.
     """
-    table, lower = store_of(context, partition).sources, b""
+    store = store_of(context, partition)
+    table, lower = store.sources, b""
     rows = context.rule_store.ruleset.subscriptions
     read_here = context.runtime.statistics().sources.parts
     statuses = {(each.subscription, each.part): each for each in read_here}
@@ -133,13 +139,17 @@ async def _read(
             id, name = split_source_partition_key(key)
             if id in known and id in rows and not is_handler_key(key):
                 shown = source_partition_json(name, part, rows[id], statuses.get((id, name)))
-                progress.append(_progress(known[id], shown))
+                oldest = store.parked.scan_from(key, parked_suffix(0), 1) if shown.parked else []
+                parked_at = format_time(oldest[0][1].parked_at_ms) if oldest else UNSET
+                progress.append(_progress(known[id], shown, parked_at))
         lower = table.after(parts[-1][0])
         await asyncio.sleep(0)
     return progress
 
 
-def _progress(known: SourceProgress, part: SourcePartitionDetail) -> SourceProgress:
+def _progress(
+    known: SourceProgress, part: SourcePartitionDetail, parked_at: Given[Time]
+) -> SourceProgress:
     return replace(
         known,
         records=part.records,
@@ -147,4 +157,5 @@ def _progress(known: SourceProgress, part: SourcePartitionDetail) -> SourceProgr
         lag=part.lag,
         waiting=[WaitingSourcePartition(part.part, part.waits_for)] if part.waits_for else [],
         parked_part=part.part if part.parked else UNSET,
+        parked_at=parked_at,
     )

@@ -195,6 +195,28 @@ def test_parked_records_are_shown_tried_again_and_dropped(broker: Broker) -> Non
     assert server.admin("GET", path.replace("/0/", "/1/")).status == 404
 
 
+def test_progress_names_the_partition_with_the_oldest_parked_record(broker: Broker) -> None:
+    server = broker.server
+    broker.memory.topics["wide"] = Topic(3)
+    body = {"source": "kafka://main/wide", "sink": "service://Keyed/put"}
+    id = server.admin("POST", "/subscriptions", body).json()["id"]
+
+    def progress() -> dict[str, Any]:
+        sources = server.admin("GET", "/perdure/sources").json()["subscriptions"]
+        return next(each for each in sources if each["id"] == id)
+
+    assert "parked_at" not in progress()
+    for count, number in enumerate((1, 2, 0), 1):
+        server._loop.call_soon_threadsafe(broker.memory.append, "wide", number, None, b"1")
+        wait_for(lambda: progress()["parked"], count.__eq__)
+    for number in "120":
+        path = f"/perdure/subscriptions/{id}/parts/{number}/parked"
+        (record,) = server.admin("GET", path).json()["records"]
+        assert (progress()["parked_part"], progress()["parked_at"]) == (number, record["parked_at"])
+        server.admin("POST", f"{path}/drop")
+    assert "parked_part" not in progress()
+
+
 def test_pause_resume_and_seek(broker: Broker) -> None:
     server, id = broker.server, subscribe(broker, "moved", "Probe/echo")
     path = f"/perdure/subscriptions/{id}"

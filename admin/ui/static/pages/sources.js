@@ -1,6 +1,7 @@
 // The sources page: Kafka and PostgreSQL outbox subscriptions, their progress and any blockers.
 
 import { useState } from "../vendor/libraries.js";
+import { visible } from "../lib/json-text.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { path, send, useData } from "../parts/api.js";
 import { Empty, Heading, Missing, NotShown } from "../parts/basics.js";
@@ -76,8 +77,9 @@ function Subscription({ of, canChange, onDone }) {
   const isTable = of.source.startsWith("postgres:"); // An outbox table has a single partition.
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
   return html`<tr>
-    <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink === ALL_HANDLERS ? "All handlers" : of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
-    <td class="wide">${counted(of.records, "record")}<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
+    <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink === ALL_HANDLERS ? "All handlers" : of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}
+      ${of.parked_part !== undefined && may("payloads") && html`<${OldestParked} key=${`${of.parked} ${of.parked_at}`} of=${of} />`}</td>
+    <td class="wide">${counted(of.records, "record")}<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}</p>${of.parked > 0 && html`<p class="muted">${grouped(of.parked)} parked</p>`}</td>
     <td class="wide message-cell">${reasons.map((/** @type {string} */ each) => html`<p>${each}</p>`)}</td>
     <td class="end">${canChange && html`<span class="inline">
       ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
@@ -87,6 +89,16 @@ function Subscription({ of, canChange, onDone }) {
       <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position and parked records will be lost." />
     </span>`}</td>
   </tr>`;
+}
+
+/**
+ * Why a subscription's oldest parked record was parked. The reason can quote the record, so it comes
+ * from the route that requires the `read` permission.
+ * @param {{ of: any }} props
+ */
+function OldestParked({ of }) {
+  const oldest = useData(path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked`, { every: 0 }).value?.records[0];
+  return oldest && html`<p>Oldest parked record: ${visible(oldest.reason)}</p>`;
 }
 
 /** Parses `name=value` lines into an object. @param {string} text */
