@@ -4,7 +4,7 @@ import { useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { visible } from "../lib/json-text.js";
 import { placeOf, seen } from "../lib/timeline.js";
 import { get, path } from "./api.js";
-import { At, Took } from "./basics.js";
+import { At, Name, Took } from "./basics.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
 
@@ -43,7 +43,7 @@ export function AwaitedSignals({ timeline: { invocation, scale, view, end } }) {
   const bar = seen(view, placeOf(scale, Date.parse(since)), placeOf(scale, end));
   return html`<tbody>${signals.map(({ kind, name }) => html`<tr>
     <td class="step-name"><span class="row-button">
-      <${Icon} name="promise" /><span class="step-text"><span class="muted">wait for ${kind} </span>${visible(name ?? "")}</span>
+      <${Icon} name="promise" /><span class="step-text"><span class="muted">wait for ${kind} </span><${Name} of=${visible(name ?? "")} /></span>
     </span></td>
     <td class="bars" aria-hidden="true"><span class="track">${bar && html`<span class="bar-wait growing" style=${bar}></span>`}</span></td>
     <td class="end number"><${At} at=${since} /></td>

@@ -3,7 +3,7 @@
 import { argumentText, shortLocation } from "../lib/inspection.js";
 import { visible } from "../lib/json-text.js";
 import { grouped } from "../lib/sizes.js";
-import { Copy, Trouble } from "./basics.js";
+import { Copy, Name, Trouble } from "./basics.js";
 import { isDecoding } from "./decoder.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
@@ -109,7 +109,7 @@ export function UnrecordedRows({ commands, open, onToggle }) {
     const row = `new-${position}`;
     return html`<tr class=${open === row ? "open" : ""}>
         <td class="step-name"><button type="button" class="row-button" aria-expanded=${open === row} onClick=${() => onToggle(row)}>
-          <${Icon} name=${command.kind} class="bad" /><span class="step-text">${command.kind !== "step" && html`<span class="muted">${command.kind} </span>`}${visible(command.name)}</span>
+          <${Icon} name=${command.kind} class="bad" /><span class="step-text">${command.kind !== "step" && html`<span class="muted">${command.kind} </span>`}<${Name} of=${visible(command.name)} /></span>
         </button></td>
         <td class="bars"></td><td></td><td></td>
       </tr>

@@ -12,7 +12,7 @@ import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
 import { Attempts, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
 import { AwaitedSignals, useOlderAwaited } from "./awaited.js";
-import { At, Id, Missing, Status, Target, Took } from "./basics.js";
+import { At, Id, Missing, Name, Status, Target, Took } from "./basics.js";
 import { ChildRows, ChildState, Children, childOf, useTroubledCalls } from "./children.js";
 import { Chunk } from "./chunk.js";
 import { html } from "./html.js";
@@ -178,7 +178,7 @@ function Row({ step, timeline }) {
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, String(step.index))}>
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
-          <span class="step-text">${step.number && html`<span class="muted ordinal">${step.number} </span>`}${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
+          <span class="step-text">${step.number && html`<span class="muted ordinal">${step.number} </span>`}${step.note && html`<span class="muted">${step.note} </span>`}<${Name} of=${step.name} /><${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
         </button>
       </td>
       <td class="bars" aria-hidden="true">
