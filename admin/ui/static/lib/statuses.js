@@ -42,7 +42,7 @@ export function lookOf(status) {
   return LOOKS[status] ?? { word: status, icon: "ready", tone: "calm" };
 }
 
-/** The views on the invocations page. `statuses` uses the admin API's names. */
+/** The views on the invocations page. `statuses` and `result` use the admin API's names. */
 export const VIEWS = [
   { name: "attention", title: "Needs attention", statuses: "" },
   { name: "flight", title: "In flight", statuses: "pending,ready,running,backing-off,suspended,paused" },
@@ -51,6 +51,7 @@ export const VIEWS = [
   { name: "turn", title: "Queued", statuses: "pending,ready" },
   { name: "suspended", title: "Suspended", statuses: "suspended" },
   { name: "scheduled", title: "Scheduled", statuses: "scheduled" },
+  { name: "failed", title: "Failed", statuses: "", result: "unresolved" },
   { name: "finished", title: "Completed", statuses: "completed" },
   { name: "all", title: "All", statuses: "" },
 ];

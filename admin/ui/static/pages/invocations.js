@@ -36,6 +36,7 @@ function request(query) {
   const asked = new URLSearchParams({ order: "newest", limit: String(PAGE) });
   const status = query.get("status") || view.statuses;
   if (status) asked.set("status", status);
+  if (view.result) asked.set("result", view.result);
   if (view.name === "attention") asked.set("attention", "true");
   for (const name of PARAMETERS) {
     const value = query.get(name);
@@ -193,7 +194,7 @@ export default function Invocations() {
         ${ids.length ? `Bulk action on ${counted(ids.length, "selected", "selected")}` : "Bulk action"}</button>`}
     </header>
     <nav class="tabs" aria-label="Views">
-      ${VIEWS.map(({ name, title }) => html`<a href=${address(["invocations"], { ...Object.fromEntries(query), status: "", view: name === "all" ? "" : name })}
+      ${VIEWS.map(({ name, title, result }) => html`<a href=${address(["invocations"], { ...Object.fromEntries(query), status: "", ...(result && { result: "" }), view: name === "all" ? "" : name })}
         aria-current=${name === view.name ? "page" : undefined}>${title}</a>`)}
     </nav>
     <${Filter} query=${query} />

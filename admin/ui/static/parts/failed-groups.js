@@ -18,7 +18,7 @@ export function FailedGroups({ data }) {
   const { groups = [], is_complete: isComplete } = data.value ?? {};
   return html`<section aria-labelledby="failed">
     <header class="section-head"><h2 id="failed">Failed</h2><span class="space"></span>
-      <a href=${address(["invocations"], { result: "unresolved" })}>All failed</a></header>
+      <a href=${address(["invocations"], { view: "failed" })}>All failed</a></header>
     ${data.error && html`<${Trouble} error=${data.error} />`}
     ${groups.length > 0 && html`<table class="rows stacked" data-rows aria-label="Failed">
       <thead><tr><th>Error</th><th class="wide">Handler</th><th class="end">Invocations</th><th class="end wide">Latest</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
@@ -42,6 +42,7 @@ export function FailedGroups({ data }) {
     </table>`}
     ${groups.length > shown && html`<p class="older"><button type="button" onClick=${() => show(Infinity)}>Show ${counted(groups.length - shown, "more error")}</button></p>`}
     ${isComplete === false && html`<p class="muted">Not all failures were checked, so the full list may have ${groups.length ? "more" : "some that need a retry"}.</p>`}
+    <p class="muted">Failures are deleted after their retention period, a day by default, but you can <a href=${`${address(["docs", "deploying"])}#keeping-failures-longer`}>keep them longer</a>.</p>
     ${chosen && html`<${Bulk} verb=${chosen.verb} filter=${chosen.filter} onClose=${() => choose(null)} />`}
   </section>`;
 }
