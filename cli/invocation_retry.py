@@ -17,16 +17,25 @@ from perdure.core.durations import parse_duration
 from perdure.core.labels import parse_labels
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.timestamps import format_time
-from perdure.engine.commands.apply_version import RETRY_FACTS
+from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RETRY_FACTS
 
-_PATH = "/internal/invocations_batch_operations/retry"
+_PATH = "/internal/invocations_batch_operations"
 _LISTS = ("succeeded", "skipped", "failed", "warnings", "pending_callers")
 # Longer lists would push the counts off the screen.
 _SHOWN_MAX = 20
+_REPEATS_STEPS = (
+    "A retry from the start runs completed steps again, with new idempotency keys. "
+    "To keep their results, add --from-failure."
+)
 
 
 @click.command()
 @click.argument("ids", metavar="[ID...]", type=identifier, nargs=-1)
+@click.option(
+    "--from-failure",
+    is_flag=True,
+    help="Continue each invocation from its failure, without repeating completed steps or calls.",
+)
 @click.option("--service", metavar="NAME", help="Select invocations of this service.")
 @click.option("--handler", metavar="NAME", help="Select invocations of this handler.")
 @click.option("--key", metavar="KEY", help="Select invocations with this object or workflow key.")
@@ -57,6 +66,7 @@ _SHOWN_MAX = 20
 def retry(
     context: CliContext,
     ids: tuple[str, ...],
+    from_failure: bool,
     status: tuple[str, ...],
     since: str | None,
     label: tuple[str, ...],
@@ -65,7 +75,11 @@ def retry(
     yes: bool,
     **target: str | None,
 ) -> None:
-    """Retry failed invocations from the start, on the latest code.
+    """Retry failed invocations on the latest code.
+
+    With --from-failure, completed steps keep their results, and a failed step runs again with the
+    same idempotency key. Without it, each invocation starts over, so completed steps run again with
+    new idempotency keys.
 
     Pass invocation ids, or select invocations with the filter options. Each invocation is retried
     at most once, so it is safe to run the command again. Work that is no longer wanted, or isn't
@@ -76,6 +90,8 @@ def retry(
         query["completed_after"] = _time_before(since)
     if bool(ids) == bool(query):
         raise click.UsageError("pass either invocation ids or filters such as --since")
+    if from_failure:
+        check_release(context, "--from-failure", CONTINUED_FAILURES)
     check_release(context, "retry")
     if dry_run or include:
         check_release(context, "--dry-run" if dry_run else "--include", RETRY_FACTS)
@@ -83,20 +99,33 @@ def retry(
     if not ids:
         chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
         if chosen and not dry_run:
-            confirm(f"Retry up to {len(chosen)} invocations from the start?", yes)
+            confirm(_make_question(len(chosen), from_failure), yes)
     if ids or "handler" in query:
         include = (*include, "handled")
     if ids or "cancelled" in status:
         include = (*include, "cancelled")
-    _retry_and_report(context, chosen, include, dry_run)
+    _retry_and_report(context, chosen, include, dry_run, from_failure)
+
+
+def _make_question(count: int, from_failure: bool) -> str:
+    if from_failure:
+        return f"Continue up to {count} invocations from their failure?"
+    return f"{_REPEATS_STEPS}\nRetry up to {count} invocations from the start?"
 
 
 def _retry_and_report(
-    context: CliContext, chosen: list[str], include: tuple[str, ...], dry_run: bool
+    context: CliContext,
+    chosen: list[str],
+    include: tuple[str, ...],
+    dry_run: bool,
+    from_failure: bool,
 ) -> None:
+    path = f"{_PATH}/{'continue' if from_failure else 'retry'}{'/preview' if dry_run else ''}"
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
     selected: list[str] = []
-    for response in _send_batches(context, chosen, include, dry_run):
+    callees = 0
+    for response in _send_batches(context, path, chosen, include):
+        callees += cast(int, response.get("callees", 0))
         selected += cast(list[str], response.get("selected", []))
         for name, rows in found.items():
             rows.extend(rows_of(response, name))
@@ -108,27 +137,32 @@ def _retry_and_report(
     def show() -> None:
         for id in selected:
             click.echo(id)
+        outcome = "continued" if from_failure else "started"
+        if callees:
+            outcome += f", along with {callees} failed {'call' if callees == 1 else 'calls'}"
         if dry_run:
-            print_message(f"retry: {len(selected)} of {len(chosen)} would be started (dry run)")
+            print_message(f"retry: {len(selected)} of {len(chosen)} would be {outcome} (dry run)")
         else:
-            print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} started")
+            print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} {outcome}")
+        if selected and not from_failure:
+            print_message(_REPEATS_STEPS)
         _show_notes(found["skipped"], found["warnings"])
         if unselected:
             print_message("Some calls are repeated only if you also retry their callers:")
-            print_message(f"perdure invocations retry {' '.join(unselected)}")
+            print_message(_format_command(unselected))
 
     advice = {"unselected_callers": unselected} if unselected else {}
     preview = {"dry_run": True, "selected": selected} if dry_run else {}
-    context.emit({"operation": "retry", **found, **advice, **preview}, show)
+    continued = {"from_failure": True, "callees": callees} if from_failure else {}
+    context.emit({"operation": "retry", **found, **continued, **advice, **preview}, show)
     if found["failed"]:
         raise click.exceptions.Exit(1)
 
 
 def _send_batches(
-    context: CliContext, chosen: list[str], include: tuple[str, ...], dry_run: bool
+    context: CliContext, path: str, chosen: list[str], include: tuple[str, ...]
 ) -> Iterator[Document]:
     """Sends the invocations as the batches of a single bulk retry, and yields the outcomes."""
-    path = f"{_PATH}/preview" if dry_run else _PATH
     locks = _read_order(context, chosen)
     batches = [*_batches([*locks])]
     cursor: object = None
@@ -206,9 +240,8 @@ def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:
 
 def _command_including(kind: str) -> str:
     """Returns a command with the current selection that doesn't skip invocations of ``kind``."""
-    command = click.get_current_context()
-    given = command.params
-    words = ["perdure", "invocations", "retry", *given["ids"]]
+    given = click.get_current_context().params
+    words = [*given["ids"]]
     for name in ("service", "handler", "key", "since"):
         if given[name] is not None:
             words += (f"--{name}", given[name])
@@ -217,6 +250,16 @@ def _command_including(kind: str) -> str:
     for name, values in repeated.items():
         for value in values:
             words += (f"--{name}", value)
+    return _format_command(words)
+
+
+def _format_command(selection: list[str]) -> str:
+    """Returns a command that retries another selection in the same way, and on the same node."""
+    command = click.get_current_context()
+    given = command.params
+    words = ["perdure", "invocations", "retry", *selection]
+    if given["from_failure"]:
+        words.append("--from-failure")
     if command.get_parameter_source("admin_url") is ParameterSource.COMMANDLINE:
         words += ("--admin-url", given["admin_url"])
     if given["dry_run"]:

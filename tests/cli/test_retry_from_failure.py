@@ -1,0 +1,165 @@
+"""``perdure invocations retry`` after an outage, against a real engine."""
+
+import shlex
+from collections.abc import Callable, Iterator
+
+import pytest
+from tests.cli.terminal import Done, Terminal
+from tests.support.polling import wait_for
+
+from perdure import App, Service, SyncClient, TerminalError, current_step, step
+from perdure.embed.engine import Embedded
+
+pytestmark = pytest.mark.slow
+
+billing = Service("Billing")
+charges: list[str] = []
+mail_keys: list[str] = []
+outages: set[str] = set()
+
+
+@step
+async def charge() -> None:
+    charges.append(current_step().idempotency_key)
+
+
+@step
+async def refund() -> None:
+    charges.clear()
+
+
+@step
+async def mail() -> None:
+    mail_keys.append(current_step().idempotency_key)
+    if "mail" in outages:
+        raise TerminalError("the mail server is down")
+
+
+@billing.handler
+async def send_receipt() -> None:
+    await mail()
+
+
+@billing.handler
+async def invoice() -> None:
+    await charge()
+    await send_receipt()
+
+
+@billing.handler
+async def invoice_or_refund() -> None:
+    await charge()
+    try:
+        await mail()
+    except TerminalError:
+        await refund()
+        raise
+
+
+@billing.handler
+async def ignore_failed_receipt() -> None:
+    with pytest.raises(TerminalError):
+        await send_receipt()
+
+
+class Operator:
+    """Runs commands against an engine whose mail server can fail."""
+
+    def __init__(self, terminal: Terminal, client: SyncClient, admin_url: str) -> None:
+        self.terminal, self.client, self.admin_url = terminal, client, admin_url
+
+    def retry(self, *words: str, answer: str = "") -> Done:
+        words = ("invocations", "retry", *words, "--admin-url", self.admin_url)
+        return self.terminal.type(*words, answer=answer)
+
+    def follow_advice(self, done: Done) -> Done:
+        """Runs the last command that ``done`` suggested."""
+        command = done.err.rpartition("perdure invocations retry ")[2].splitlines()[0]
+        return self.terminal.type("invocations", "retry", *shlex.split(command), answer="y\n")
+
+    def run_during_outage(self, handler: Callable) -> str:
+        outages.add("mail")
+        id = self.client.send(handler).id
+        self.wait_until_idle()
+        outages.clear()
+        return id
+
+    def wait_until_idle(self) -> None:
+        wait_for(lambda: [*self.client.list(status="unfinished")], lambda found: not found)
+
+    def count_paid_invoices(self) -> int:
+        self.wait_until_idle()
+        return len([*self.client.list(handler=invoice, status="succeeded")])
+
+
+@pytest.fixture
+def operator(terminal: Terminal) -> Iterator[Operator]:
+    charges.clear()
+    mail_keys.clear()
+    engine = Embedded(None, App(billing), ingress="127.0.0.1:0", admin="127.0.0.1:0")
+    with engine as client:
+        yield Operator(terminal, client, engine.admin_url)
+
+
+def test_continuing_keeps_the_charge_and_the_key_of_the_failed_step(operator: Operator) -> None:
+    operator.run_during_outage(invoice)
+    done = operator.retry("--from-failure", "--since", "1h", answer="y\n")
+    assert "Continue up to 2 invocations from their failure?" in done.err
+    assert (done.code, "1 of 2 continued, along with 1 failed call\n" in done.err) == (0, True)
+    assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
+    assert mail_keys == [mail_keys[0]] * 2
+    again = operator.retry("--from-failure", "--since", "1h", "--yes", "--json").json
+    assert (again["succeeded"], again["callees"]) == ([], 0)
+
+
+def test_preview_counts_the_calls_and_starts_nothing(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice)
+    done = operator.retry(id, "--from-failure", "--dry-run")
+    assert done.out.split() == [id]
+    assert done.err == "retry: 1 of 1 would be continued, along with 1 failed call (dry run)\n"
+    report = operator.retry(id, "--from-failure", "--dry-run", "--json").json
+    assert (report["selected"], report["from_failure"], report["callees"]) == ([id], True, 1)
+    assert (operator.count_paid_invoices(), len(mail_keys)) == (0, 1)
+
+
+def test_starting_over_says_what_it_repeats(operator: Operator) -> None:
+    operator.run_during_outage(invoice)
+    for words in (("--dry-run",), ()):
+        done = operator.retry("--since", "1h", *words, answer="y\n")
+        assert "completed steps again, with new idempotency keys" in done.err
+        assert "add --from-failure" in done.err
+    assert (operator.count_paid_invoices(), len(set(charges))) == (1, 2)
+
+
+def test_work_after_the_failure_is_skipped_with_advice(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice_or_refund)
+    done = operator.retry(id, "--from-failure")
+    assert "0 of 1 continued" in done.err and "rerun --from-step" in done.err
+    assert f"\n  {id}\n" in done.err and "--include" not in done.err
+    operator.wait_until_idle()
+    assert (charges, len(mail_keys)) == ([], 1)
+
+
+def test_advice_to_retry_the_caller_continues_it(operator: Operator) -> None:
+    operator.run_during_outage(invoice)
+    done = operator.retry("--from-failure", "--handler", "send_receipt", "--yes")
+    assert "1 of 1 continued" in operator.follow_advice(done).err
+    assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
+
+
+def test_advice_to_include_an_invocation_continues_it(operator: Operator) -> None:
+    operator.run_during_outage(ignore_failed_receipt)
+    done = operator.retry("--from-failure", "--since", "1h", "--yes")
+    assert "1 of 1 continued" in operator.follow_advice(done).err
+    operator.wait_until_idle()
+    assert mail_keys == [mail_keys[0]] * 2
+
+
+def test_failure_during_the_confirmation_is_left_out(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    previewed = operator.run_during_outage(invoice)
+    monkeypatch.setattr("click.confirm", lambda *_, **__: operator.run_during_outage(invoice))
+    report = operator.retry("--from-failure", "--handler", "invoice", "--json").json
+    assert [each["old_invocation_id"] for each in report["succeeded"]] == [previewed]
+    assert (operator.count_paid_invoices(), len(charges)) == (1, 2)
