@@ -190,6 +190,8 @@ class Backend(BaseTaskBackend, ClientBackend):  # type: ignore[misc]  # Django h
     def get_result(self, result_id: str) -> Any:
         """Fetches a task's current ``TaskResult`` from the server or the outbox.
 
+        If the task has failed and an operator has retried it, the result describes the retry.
+
         Raises:
             TaskResultDoesNotExist: There is no such task, or its result has expired.
         """

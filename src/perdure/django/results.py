@@ -37,12 +37,16 @@ class Stored(NamedTuple):
 def fetch(admin: SyncClient, id: str) -> Stored | None:
     """Fetches an invocation's details and input. Returns None if the ID is unknown.
 
-    For a task that has joined another because of its unique key, this fetches the other task.
+    For a task that has joined another because of its unique key, this fetches the other task. For
+    one that has failed and been retried, it fetches the latest retry that is still retained.
     """
-    content = _get(admin, f"/perdure/invocations/{quote(str(id), safe='')}?limit=1&joined=true")
-    if content is None:
+    details = _read_details(admin, id)
+    if details is None:
         return None
-    details = msgspec.json.decode(content)
+    while "rerun_as" in details and details["result"]["outcome"] != "succeeded":
+        if (retry := _read_details(admin, details["rerun_as"])) is None:
+            break
+        details = retry
     return Stored(
         details, _get(admin, f"/perdure/invocations/{details['id']}/journal/0?part=value")
     )
@@ -98,6 +102,11 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
             details.get("last_attempt_server") or details.get("deployment", "")
         )
     return result
+
+
+def _read_details(admin: SyncClient, id: str) -> dict[str, Any] | None:
+    content = _get(admin, f"/perdure/invocations/{quote(str(id), safe='')}?limit=1&joined=true")
+    return None if content is None else msgspec.json.decode(content)
 
 
 def _get(admin: SyncClient, path: str) -> bytes | None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import threading
 from contextvars import ContextVar
 from typing import Any
 
@@ -111,3 +112,15 @@ async def wait_forever() -> None:
         await asyncio.Event().wait()
     finally:
         seen.append("stopped")
+
+
+faults: list[Exception] = []
+export_lock = threading.Lock()
+
+
+@task
+def export(month: str) -> str:
+    with export_lock:
+        if faults:
+            raise faults.pop()
+    return f"{month}.csv"
