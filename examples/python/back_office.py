@@ -83,8 +83,9 @@ def rerun(client: SyncClient, episode: str, step: str) -> None:
 @office.command()
 @click.pass_obj
 def retry(client: SyncClient) -> None:
-    """Retries the episodes that failed in the last 24 hours. It is safe to run this twice."""
-    result = client.list(service=Episode, status="failed", since=timedelta(days=1)).retry()
+    """Continues the episodes that failed in the last 24 hours. It is safe to run this twice."""
+    failed = client.list(service=Episode, status="failed", since=timedelta(days=1))
+    result = failed.retry(from_failure=True)
     click.echo(f"retried: {result.done}")
     if result.failed:
         raise click.ClickException(f"could not retry {result.failed}: {result.failures}")
