@@ -14,7 +14,7 @@ from pathlib import Path
 from bench import sandbox
 from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
-from bench.ratios import calls, sends, storage, tasks, timers
+from bench.ratios import calls, retries, sends, storage, tasks, timers
 from bench.ratios.rows import Measurement, Row, Run, format_table
 from bench.rounds import say
 from bench.shapes.node import Nodes
@@ -36,6 +36,7 @@ MEASUREMENTS: dict[str, Measurement] = {
     "tracing": calls.measure_tracing,
     "hot-key": calls.measure_hot_key,
     "plain": calls.measure_plain,
+    "continue": retries.measure_continue,
 }
 
 
