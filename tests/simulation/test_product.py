@@ -9,6 +9,11 @@ from functools import cache
 import pytest
 from tests.simulation.harness.product import coverage, families, scenario
 from tests.simulation.harness.product.effects import stories, tree
+from tests.simulation.harness.product.effects.continuing_checks import (
+    CALLEES,
+    CONTINUED,
+    NOT_CONTINUED,
+)
 from tests.simulation.harness.product.generator import generate
 from tests.simulation.harness.product.scenario import (
     Call,
@@ -51,6 +56,14 @@ def test_every_invariant_has_enough_cases() -> None:
     cases = sum(map(_check, _COVERED_SEEDS), Counter[str]())
     rare = {name: cases[name] for name in families.ROTATING_INVARIANTS if cases[name] < _CASES_MIN}
     assert not rare, "the generators rarely reach the preconditions of these invariants"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_fair_share_of_failures_continue() -> None:
+    cases = sum(map(_check, _COVERED_SEEDS), Counter[str]())
+    assert cases[CONTINUED] > max(cases[NOT_CONTINUED], 5 * _CASES_MIN)
+    assert cases[CALLEES] > 2 * _CASES_MIN
 
 
 def test_the_repair_phase_retries_a_failure() -> None:

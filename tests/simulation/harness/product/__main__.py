@@ -12,6 +12,11 @@ from functools import partial
 from msgspec.structs import replace
 from tests.simulation.harness.product.backend import BackendFactory
 from tests.simulation.harness.product.cluster import Cluster
+from tests.simulation.harness.product.effects.continuing_checks import (
+    CALLEES,
+    CONTINUED,
+    NOT_CONTINUED,
+)
 from tests.simulation.harness.product.families import (
     FAMILIES,
     INVARIANT_NAMES,
@@ -129,6 +134,11 @@ def _survey(
         shown = " ".join(map(str, failed[:_SEEDS_SHOWN]))
         if family is None or cases[name] or failed:
             print(f"{name:36}{cases[name]:9}{len(failed):9}  {shown}")
+    if cases[CONTINUED] or cases[NOT_CONTINUED]:
+        print(
+            f"\n{cases[CONTINUED]} invocations continued from their failure, along with "
+            f"{cases[CALLEES]} callees. {cases[NOT_CONTINUED]} couldn't continue."
+        )
     return bool(failing)
 
 

@@ -11,6 +11,7 @@ from typing import Any, get_args
 import msgspec
 from tests.simulation.harness.product import program
 from tests.simulation.harness.product import scenario as s
+from tests.simulation.harness.product.effects import stories
 from tests.simulation.harness.product.generator import BULK_VERBS, SINGLE_VERBS
 
 from perdure import App, Client, Handler
@@ -19,6 +20,7 @@ from perdure.admin.api.invocations import inspection
 from perdure.admin.api.operations import actions
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.steps import StepOptions
+from perdure.sdk.client.selection import Selection
 from perdure.sdk.client.started import Handle
 
 _ONE_STEP = "affects one step's attempts, and not the lifecycle of its invocation"
@@ -52,6 +54,7 @@ NOT_GENERATED = {
     "erase.dry_run": "changes nothing",
     "erase.scope": "objects and workflows aren't called in scopes here",
     "rerun.force": "only overrides refusals that protect the ledger",
+    "retry.dry_run": "changes nothing",
     "app.identity_keys": _CONNECTION,
     "app.inspection": "only decides who may use `single.inspect`",
     "single.inspect": "changes nothing, and replays in a thread, which doesn't run in virtual time",
@@ -74,6 +77,7 @@ def offered() -> set[str]:
         client=_keywords(Client),
         erase=_keywords(Client.erase),
         rerun=_keywords(Handle.rerun),
+        retry=_keywords(Selection.retry),
         single=[route.pattern.rpartition("/")[2] for route in routes],
         bulk=get_args(Verb),
     )
@@ -103,8 +107,9 @@ def generated() -> set[str]:
         client=["codec"],
         erase=["labels", "objects"],  # Erase
         rerun=s.Rerun.__struct_fields__,
+        retry=[*stories.Retry.__struct_fields__, "include"],  # the effects family's repair
         single=[*SINGLE_VERBS, "restart-as-new"],  # Manage and Rerun
-        bulk=[*BULK_VERBS, "signal"],  # Bulk and Answer
+        bulk=[*BULK_VERBS, "signal", "continue"],  # Bulk, Answer and Retry
     )
 
 

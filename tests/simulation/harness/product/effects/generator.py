@@ -72,6 +72,7 @@ _THEMES = (
 """Features that rarely meet by chance. Each seed also enables one of these groups."""
 
 _STORIES = 3
+_CONTINUING_SHARE = 0.4  # of the seeds, in which the operator continues from failures
 _BLOCKS_MAX = 4  # in one story
 _SECONDS = (0, 0, 0.5, 1, 2, 3, 6)
 _TIMEOUTS = (0.9, 2.4, 4.9)  # in a tie, it would be unclear what has cancelled a saga
@@ -102,7 +103,8 @@ def generate(seed: int) -> s.Scenario:
         stories.append(generator.leave_calls_behind())
     if any(story.call.target == "debounced" for story in stories):
         scenario = replace(scenario, debouncing=dice.choice(get_args(s.Debouncing)))
-    return replace(scenario, stories=(*stories,))
+    scenario = replace(scenario, stories=(*stories,))
+    return generator.add_continuing(scenario) if dice.random() < _CONTINUING_SHARE else scenario
 
 
 class _Generator:
@@ -390,6 +392,48 @@ class _Generator:
         root = t.Call(token(), (t.OnCancel(token(), (work,), cleanup),), deadline=deadline)
         cancel = s.Manage("cancel", root.token, after=self._pause())
         return s.Story(root, () if deadline else (cancel,))
+
+    def add_continuing(self, scenario: s.Scenario) -> s.Scenario:
+        """Makes the operator continue from failures, and adds a story that fails inside calls."""
+        dice, root = self._dice, self._fail_inside(depth=self._dice.choice((1, 1, 2)))
+        during = list[Action]()
+        if dice.random() < 0.25:  # A job takes only a few messages.
+            during.append(Disrupt(after=round(dice.uniform(0, 0.06), 3)))
+        if dice.random() < 0.4:
+            verb = dice.choice(("cancel", "kill"))
+            during.append(s.Manage(verb, root.token, after=self._pause() / 2))
+        actions = (
+            replace(each, from_failure=dice.random() < 0.7) if isinstance(each, s.Retry) else each
+            for each in scenario.actions
+        )
+        return replace(
+            scenario,
+            stories=(*scenario.stories, s.Story(root, at=self._pause())),
+            actions=(*actions,),
+            retries_before_fix=scenario.retries_before_fix or dice.random() < 0.15,
+            continues_first=True,
+            while_continuing=(*during,),
+        )
+
+    def _fail_inside(self, depth: int) -> t.Call:
+        """Returns a call that books, fails this many calls further down, and has work left."""
+        dice, token = self._dice, self._token
+        target = dice.choice(("service", "service", "object", "workflow"))
+        failure: t.Node = self._fail_inside(depth - 1) if depth else self._failed_booking()
+        self._blocks_left = 0
+        leaf = self._leaf(_Position(target, is_concurrent=True))
+        failure = self._pick(
+            (4, lambda: failure),
+            (1, lambda: t.Gather(token(), (self._book(), failure), dice.random() < 0.3)),
+            (1, lambda: t.Group(token(), (failure, self._book()))),
+            (1, lambda: t.Saga(token(), (self._book(), failure))),
+        )
+        body = leaf, self._book(), failure, t.Sleep(token(), 3), self._book()
+        sharing = "idempotency" if target == "service" and dice.random() < 0.3 else None
+        return t.Call(token(), body[dice.randrange(2) :], target, sharing=sharing)
+
+    def _failed_booking(self) -> t.Book:
+        return t.Book(self._token(), t.Step(self._dice.choice(_SECONDS[:5]), "broken"))
 
     def _revert_changes(self) -> s.Story:
         """Returns a story whose state goes back to values that it has had before."""

@@ -1,7 +1,7 @@
 """Invariants about what a handler observes: its steps, timers, signals, promises and state."""
 
 from collections import defaultdict
-from itertools import pairwise
+from itertools import groupby, pairwise
 from math import inf
 
 from tests.simulation.harness.product.effects import tree as t
@@ -67,8 +67,9 @@ def steps_follow_their_policy(history: History) -> Verdicts:
             tries = sum(each.place == place for each in history.world.work)
             yield tries >= t.TRIES or history.has_faults, (run, place)
     for series in attempts.values():
+        yield len({(each.place, each.action) for each in series}) == 1, series
+    for series in (part for each in attempts.values() for part in _split_by_run(history, each)):
         first, node = series[0], history.sites[series[0].place].node
-        yield all(w.place == first.place and w.action == first.action for w in series), series
         step = node.refund if first.action == "refund" else node.step
         is_paused = any(
             r.invocation == first.invocation for r in history.requests("pause", "resume")
@@ -225,6 +226,17 @@ CHECKS = (
     promises_keep_their_value,
     state_keeps_every_change,
 )
+
+
+def _split_by_run(history: History, series: list[Work]) -> list[list[Work]]:
+    """Splits a key's attempts wherever an invocation may have continued, which resets its tries."""
+    since = min((r.sent for r in history.requests("retry") if r.from_failure), default=inf)
+
+    def find_run(work: Work) -> Run | str:
+        runs = (run for run in reversed(history.runs) if run.invocation == work.invocation)
+        return next((run for run in runs if since < run.began < work.began), work.invocation)
+
+    return [[*part] for _, part in groupby(series, find_run)]
 
 
 def _find_rerun(history: History, request: Request) -> Run | None:

@@ -159,7 +159,11 @@ class History:
             not self._was_cancelled_before(older, newer)
             for handler in lineage
             for older, newer in combinations(self.records_at(handler), 2)
-            if any(each.sent < older.completed and each.place != handler for each in reruns)
+            if any(
+                each.sent < older.completed and each.place != handler
+                for each in reruns
+                if not each.from_failure or older.created < each.sent
+            )
         )
 
     def _was_cancelled_before(self, older: Record, newer: Record) -> bool:

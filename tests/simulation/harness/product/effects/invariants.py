@@ -1,6 +1,11 @@
 """The invariants of scenarios with trees. Each one's docstring states its guarantee."""
 
-from tests.simulation.harness.product.effects import booking_checks, call_checks, handler_checks
+from tests.simulation.harness.product.effects import (
+    booking_checks,
+    call_checks,
+    continuing_checks,
+    handler_checks,
+)
 from tests.simulation.harness.product.effects.history import Check, History, Verdicts
 
 
@@ -19,7 +24,11 @@ def _by_name(*checks: Check) -> dict[str, Check]:
 
 
 INVARIANTS = _by_name(
-    no_work_is_stranded, *booking_checks.CHECKS, *call_checks.CHECKS, *handler_checks.CHECKS
+    no_work_is_stranded,
+    *booking_checks.CHECKS,
+    *call_checks.CHECKS,
+    *handler_checks.CHECKS,
+    *continuing_checks.CHECKS,
 )
 
 

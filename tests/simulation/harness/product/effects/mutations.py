@@ -13,17 +13,21 @@ from tests.simulation.harness.product.mutations import Mutation
 from tests.simulation.harness.product.scenario import Action
 
 from perdure import Retry
-from perdure.admin.api.operations import actions, bulk_retry, retries
+from perdure.admin.api.operations import actions, bulk_retry, continuing, retries
+from perdure.admin.api.rerun_safety import failure_points
+from perdure.admin.api.rerun_safety.failure_points import FailurePoint
 from perdure.core import hashing
 from perdure.engine import objects
 from perdure.engine.invocations import (
     attempts,
     cancellation,
     children,
+    continued_calls,
     debounce_order,
     incomplete_sagas,
     journal_commands,
     rerun_cleanup,
+    run_identity,
     workflow_state,
 )
 from perdure.sdk.api import calls, sagas
@@ -65,6 +69,10 @@ def _two(first: t.Nodes, second: t.Nodes, *actions: Action, **options: Any) -> s
     """Returns two calls, the second of which comes two seconds after the first."""
     later = s.Story(t.Call(2, second, **options), at=2)
     return s.Scenario((s.Story(t.Call(1, first, **options), actions), later))
+
+
+def _continuing(*body: Any, during: tuple[Action, ...] = ()) -> s.Scenario:
+    return replace(_one(*body), continues_first=True, while_continuing=during)
 
 
 def _signal_at_suspension(latency_ms: int) -> s.Story:
@@ -287,4 +295,31 @@ _HANDLERS = [
     ),
 ]
 
-MUTATIONS = [*_BOOKINGS, *_CALLS, *_HANDLERS]
+_CONTINUING = [
+    Mutation(
+        "continuing-keeps-finished-steps",
+        "continuing keeps the results before the failure",
+        patch.object(continuing, "find_failure", return_value=FailurePoint(1)),
+        _continuing(t.Book(2), _BUG),
+    ),
+    Mutation(
+        "continuing-keeps-keys",
+        "a continued step keeps its idempotency key",
+        patch.object(run_identity, "StepOrigin", return_value=None),
+        _continuing(t.Call(2, (t.Book(3), _BUG))),
+    ),
+    Mutation(
+        "continuing-repeats-the-failure",
+        "a failed call continues along with its caller",
+        patch.object(failure_points, "_with_callees", lambda _, cut, *rest: FailurePoint(cut)),
+        _continuing(t.Call(2, (t.Book(3), _BUG))),
+    ),
+    Mutation(
+        "stops-reach-continued-calls",
+        "a continued call belongs to its caller",
+        patch.object(continued_calls, "STARTER_LEFT", b"unused"),
+        _continuing(t.Call(2, (_BUG, t.Sleep(3, 6))), during=(s.Manage("cancel", 1, after=2),)),
+    ),
+]
+
+MUTATIONS = [*_BOOKINGS, *_CALLS, *_HANDLERS, *_CONTINUING]

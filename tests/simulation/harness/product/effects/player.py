@@ -1,7 +1,7 @@
 """Plays a scenario, repairs what has gone wrong as the manual advises, and reads the results."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from math import inf
@@ -116,8 +116,8 @@ class Player:
             case s.CancelAll(target):
                 with self._request("cancel all"):
                     await self._client.list(handler=self._services.handler_of(target)).cancel()
-            case s.Retry():
-                await self._retry()
+            case s.Retry(from_failure):
+                await self._retry(from_failure=from_failure)
             case s.Fix():
                 self._world.is_fixed = True
             case Deploy():
@@ -221,28 +221,50 @@ class Player:
         world = self._world
         if not await self._settle():
             return False
+        if self._scenario.continues_first and not await self._continue_failures():
+            return False
         for is_fixed in (False, True) if self._scenario.retries_before_fix else (True,):
             world.is_fixed |= is_fixed
             if all(record.outcome != "failed" for record in world.records.values()):
                 break
-            if not await self._retry_and_settle():
+            if not await self._settle_after(self._retry()):
                 return False
         reports = (r.response for r in world.requests if r.verb == "retry" and r.status == 200)
         if any(skip.code in _SAGA_SKIPS for report in reports for skip in report.skips):
             world.sagas_included_at = world.now()
-            return await self._retry_and_settle(_SAGA_SKIPS)
+            return await self._settle_after(self._retry(_SAGA_SKIPS))
         return True
 
-    async def _retry_and_settle(self, include: tuple[str, ...] = ()) -> bool:
-        retrying = asyncio.create_task(self._retry(include))
-        has_settled = await self._settle(retrying)
-        retrying.cancel()
+    async def _continue_failures(self) -> bool:
+        """Fixes the bug and continues in bulk. Returns whether all invocations have ended."""
+        scenario, world = self._scenario, self._world
+        rounds = [(False, ())] * scenario.retries_before_fix + [(True, scenario.while_continuing)]
+        if any(isinstance(each, Disrupt) for each in scenario.while_continuing):
+            rounds.append((True, ()))  # for the invocations that the job didn't reach
+        for is_fixed, actions in rounds:
+            world.is_fixed |= is_fixed
+            if all(record.outcome != "failed" for record in world.records.values()):
+                break
+            if not await self._settle_after(self._continue_during(actions)):
+                return False
+        return True
+
+    async def _continue_during(self, actions: tuple[Action, ...]) -> None:
+        await asyncio.gather(self._retry(from_failure=True), self._perform_all(actions))
+        await self._backend.heal()
+
+    async def _settle_after(self, work: Coroutine[Any, Any, None]) -> bool:
+        task = asyncio.create_task(work)
+        has_settled = await self._settle(task)
+        task.cancel()
         return has_settled
 
-    async def _retry(self, include: tuple[str, ...] = ()) -> None:
+    async def _retry(self, include: tuple[str, ...] = (), *, from_failure: bool = False) -> None:
         with self._request("retry") as request:
+            request.from_failure = from_failure
             request.detail = await list_invocations(self._backend, self._world.origin_ms)
-            request.response = await self._client.list(status="failed").retry(include=include)
+            failed = self._client.list(status="failed")
+            request.response = await failed.retry(from_failure=from_failure, include=include)
 
     async def _settle(self, *tasks: asyncio.Task[None]) -> bool:
         """Helps invocations along, and returns whether they and the tasks have all ended."""

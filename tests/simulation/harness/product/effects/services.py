@@ -333,7 +333,9 @@ def _declare_step(action: t.Action, backoff: float) -> Any:
 
     @perdure.step(name=action, retry=retry, timeout=t.STEP_TIMEOUT_S, stop_grace=10)
     async def request(place: str, step: t.Step) -> str:
-        return await _worlds[-1].serve(action, place, step, perdure.current_step().idempotency_key)
+        current = perdure.current_step()
+        key, invocation = current.idempotency_key, current.invocation_id
+        return await _worlds[-1].serve(action, place, step, key, invocation)
 
     return request
 

@@ -5,6 +5,7 @@ import traceback
 from collections import Counter
 
 from tests.simulation.harness.product.backend import BackendFactory
+from tests.simulation.harness.product.effects.continuing_checks import count_continued
 from tests.simulation.harness.product.effects.history import History
 from tests.simulation.harness.product.effects.invariants import applicable
 from tests.simulation.harness.product.effects.player import Player
@@ -28,6 +29,7 @@ def simulate(
         history = History(scenario, world)
         for name, check in applicable(history).items():
             report.add(name, check(history))
+        report.cases.update(count_continued(history))
     except Exception:  # bulkhead: reported with the seed, and the other seeds still run
         report.violations[CRASHED] = [traceback.format_exc()]
     return report

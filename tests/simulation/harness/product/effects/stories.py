@@ -60,6 +60,8 @@ class Approve(Action):
 class Retry(Action):
     """Retries all failed invocations in bulk, while others are still running."""
 
+    from_failure: bool = False
+
 
 class Fix(Action):
     """Fixes the bug in all broken steps."""
@@ -83,3 +85,5 @@ class Scenario(Value):
     retries_before_fix: bool = False
     has_sync_handlers: bool = False
     debouncing: Debouncing = "overlapping"
+    continues_first: bool = False  # the repair starts over only what can't continue
+    while_continuing: tuple[Action, ...] = ()  # timed from the request that follows the fix

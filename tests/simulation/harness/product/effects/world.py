@@ -25,13 +25,10 @@ class Work:
     action: t.Action
     place: str
     key: str
+    invocation: str  # which isn't the one in the key if it has continued from a failure
     began: float
     ended: float = inf
     outcome: str = ""
-
-    @property
-    def invocation(self) -> str:
-        return self.key.partition("-")[0]
 
 
 @dataclass
@@ -84,6 +81,7 @@ class Request:
     status: int | None = None
     detail: Any = None
     response: Any = None
+    from_failure: bool = False  # for a retry
 
     @property
     def is_rejected(self) -> bool:
@@ -123,10 +121,12 @@ class World:
                     self.runs[other_key] = self.runs.pop(other_key)
         return self.runs[key]
 
-    async def serve(self, action: t.Action, place: str, step: t.Step, key: str) -> str:
+    async def serve(
+        self, action: t.Action, place: str, step: t.Step, key: str, invocation: str = ""
+    ) -> str:
         """Performs one attempt of a step, and returns its key as the confirmation."""
         is_first = all(each.key != key for each in self.work)
-        self.work.append(work := Work(action, place, key, self.now()))
+        self.work.append(work := Work(action, place, key, invocation, self.now()))
         try:
             if step.failure == "hangs" and is_first:
                 await asyncio.sleep(2 * t.STEP_TIMEOUT_S)
@@ -179,7 +179,7 @@ class World:
         """Returns the history as a table, for people."""
         rows: list[tuple[float, str, str, str, object]] = []
         for work in self.work:
-            ending = f"{work.outcome} at {work.ended:.3f}"
+            ending = f"{work.outcome} at {work.ended:.3f}, with the key {work.key[-28:]}"
             rows.append((work.began, work.invocation, f"step {work.action}", work.place, ending))
         for effect in self.effects.values():
             if (work := effect.work).action != "check":
@@ -189,7 +189,8 @@ class World:
         for each in self.requests:
             detail = None if each.verb == "retry" else each.detail  # a whole listing
             result = detail, each.status, each.response
-            rows.append((each.sent, each.invocation, f"> {each.verb}", each.place, result))
+            verb = "continue" if each.from_failure else each.verb
+            rows.append((each.sent, each.invocation, f"> {verb}", each.place, result))
         for record in self.records.values():
             rows.append((record.completed, record.id, "listed", record.handler, record.reason))
         return "\n".join(

@@ -1,0 +1,59 @@
+"""Invocations that continue from their failure, judged by the product simulator's invariants."""
+
+import pytest
+from tests.simulation.harness.product.effects import stories as s
+from tests.simulation.harness.product.effects import tree as t
+from tests.simulation.harness.product.effects.continuing_checks import CALLEES, CONTINUED
+from tests.simulation.harness.product.effects.simulation import simulate
+from tests.simulation.harness.product.scenario import Action, Disrupt
+from tests.simulation.harness.product.simulation import Report
+
+pytestmark = pytest.mark.slow
+
+BUG = t.Check(20, t.Step(1, "broken"))
+TARGETS = ["service", "object", "workflow"]
+
+
+def play(*body: t.Node, during: tuple[Action, ...] = (), seed: int = 0) -> Report:
+    """Asserts that all invariants hold if the operator continues a handler with this body."""
+    story = s.Story(t.Call(1, body))
+    report = simulate(s.Scenario((story,), continues_first=True, while_continuing=during), seed)
+    assert not report.violations, report.ledger.format()
+    return report
+
+
+def list_effects(report: Report) -> list[str]:
+    works = (each.work for each in report.ledger.effects.values())
+    return [f"{each.action} {each.place}" for each in works if each.action != "check"]
+
+
+def fail_two_calls_down(target: t.Target) -> t.Nodes:
+    inner = t.Call(5, (t.Book(6), BUG, t.Sleep(7, 3), t.Book(8)), target)
+    return t.Book(2), t.Call(3, (t.Book(4), inner))
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_a_failure_inside_calls_repeats_no_booking(target: t.Target) -> None:
+    report = play(*fail_two_calls_down(target))
+    assert list_effects(report) == ["book 1.2", "book 1.3.4", "book 1.3.5.6", "book 1.3.5.8"]
+    assert (report.cases[CONTINUED], report.cases[CALLEES]) == (1, 2)
+
+
+def test_only_the_block_of_a_compensated_saga_runs_again() -> None:
+    report = play(t.Book(2), t.Saga(3, (t.Book(4), BUG)))
+    assert list_effects(report) == ["book 1.2", "book 1.3.4", "refund 1.3.4", "book 1.3.4"]
+
+
+@pytest.mark.parametrize("target", TARGETS)
+@pytest.mark.parametrize("verb", ["cancel", "kill"])
+def test_stopping_a_continued_caller_stops_its_calls(verb, target: t.Target) -> None:
+    report = play(*fail_two_calls_down(target), during=(s.Manage(verb, 1, after=2),))
+    assert report.cases["stops-reach-continued-calls"] == 2
+    assert "book 1.3.5.8" not in list_effects(report)
+
+
+@pytest.mark.parametrize("after_ms", range(0, 40, 5))
+def test_a_crash_during_the_job_repeats_no_booking(after_ms: int) -> None:
+    crash = Disrupt(after=after_ms / 1000)
+    report = play(*fail_two_calls_down("service"), during=(crash,), seed=after_ms)
+    assert list_effects(report) == ["book 1.2", "book 1.3.4", "book 1.3.5.6", "book 1.3.5.8"]
