@@ -48,6 +48,9 @@ RELOAD_STATE = "reload state"
 MIX_UP_MARKER = "results were mixed up"
 """The name of a step that no code calls, so that every replay stops at it, in any release."""
 
+DJANGO_SERVICE = "DjangoTask"
+"""The name of the service that runs Django's tasks, or its prefix before a dot."""
+
 TASK_REPORT = "task_finished"
 """The name of the step that sends Django's signal for a task that was interrupted."""
 
@@ -126,6 +129,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin_lsn: int = 0
     # Set if the run continues from a failure, so that its steps keep their identity.
     step_origin: StepOrigin | None = None
+    # True if the run was continued for the handler that called the original.
+    serves_caller: bool = False
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -136,6 +136,61 @@ async def refunded_workflow() -> None:
         raise
 
 
+async def sent() -> None:
+    job.send("mail")
+    if outages:
+        raise TerminalError("no stock")
+    await do("charge")
+
+
+async def sent_by_callee() -> None:
+    await relay("mail")
+    if outages:
+        raise TerminalError("no stock")
+    await do("charge")
+
+
+async def sent_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await sent()
+
+
+async def attached() -> None:
+    await Invoice("a").run.send("plain").result()
+
+
+async def refunded_attached() -> None:
+    try:
+        await attached()
+    except TerminalError:
+        await do("refund")
+        raise
+
+
+async def attached_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "refund")
+        await attached()
+
+
+async def beside_saga() -> None:
+    async def book() -> None:
+        async with Saga() as saga:
+            saga.undo(do, "refund")
+            await asyncio.sleep(10)
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(do("mail"))
+            group.create_task(book())
+    raise TerminalError("an item failed")
+
+
+async def call_of_saga() -> None:
+    await order("call_in_saga")
+
+
 async def deep_call() -> None:
     await order("workflow")
 
@@ -240,6 +295,11 @@ async def urgent(way: str) -> None:
 @shop.handler
 async def job(name: str) -> None:
     await do(name)
+
+
+@shop.handler
+async def relay(name: str) -> None:
+    job.send(name)
 
 
 @blocking.handler
@@ -353,6 +413,38 @@ def test_key_survives_several_failures(durable, way):
     assert keys["mail"] == keys["mail"][:1] * 4
 
 
+@pytest.mark.parametrize("way", ["sent", "sent_by_callee", "attached"])
+def test_failed_send_continues_by_itself(durable, way):
+    fail(durable, order, way)
+    assert recover(durable).done == 2
+    assert (sorted(done), len({*keys["mail"]})) == (["charge", "mail"], 1)
+    assert continue_failed(durable).done == 0
+
+
+@pytest.mark.parametrize("way", ["sent", "sent_by_callee"])
+def test_send_that_was_repeated_by_starting_over_is_not_continued_too(durable, way):
+    fail(durable, order, way)
+    durable.client.list(status="failed").retry()
+    durable.advance(seconds=5)
+    assert recover(durable).done == 2
+    assert sorted(done) == ["charge", "mail"]
+
+
+def test_failed_send_in_a_compensated_block_is_left_to_its_caller(durable):
+    fail(durable, order, "sent_in_saga")
+    assert recover(durable).done == 1
+    assert sorted(done) == ["charge", "mail", "refund"]
+
+
+def test_callee_that_kept_no_command_is_still_left_to_its_caller(durable):
+    fail(durable, order, "call_of_saga")
+    continue_failed(durable)
+    outages.clear()
+    assert durable.client.list(status="failed").retry().done == 1
+    durable.advance(seconds=5)
+    assert done.count("mail") == 1
+
+
 def test_starting_over_afterward_gives_new_keys(durable):
     fail(durable, order, "plain")
     continue_failed(durable)
@@ -412,6 +504,9 @@ def test_failed_compensation_finishes_first(durable, way):
         ("refunded", "went_on"),
         ("refunded_by_caller", "went_on"),
         ("refunded_workflow", "went_on"),
+        ("refunded_attached", "went_on"),
+        ("attached_in_saga", "callee_skipped"),
+        ("beside_saga", "went_on"),
         ("looped", "went_on"),
         ("unsure", "at_most_once"),
         ("two_calls", "callee_skipped"),

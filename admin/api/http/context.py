@@ -42,6 +42,10 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     open_retries: dict[Hashable, Callable[[Sequence[str]], Awaitable[list[Any]]]] = msgspec.field(
         default_factory=dict
     )
+    # For recently examined runs, whether continuing from the failure keeps each of their calls.
+    kept_calls: dict[tuple[InvocationId, int], dict[InvocationId, bool]] = msgspec.field(
+        default_factory=dict
+    )
     # The objects with a call that is about to continue from its failure, and will take the lock.
     continuing_locks: Counter[bytes] = msgspec.field(default_factory=Counter[bytes])
     # For recently examined runs, by ID and LSN, the call from which a bulk retry resumes the saga.

@@ -22,8 +22,8 @@ from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.engine.tables import invocations
+from perdure.proto.runs import DJANGO_SERVICE
 
-DJANGO_SERVICE = "DjangoTask"
 _CALLER_TIMEOUT_S = 1.0
 
 

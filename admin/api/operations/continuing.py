@@ -9,17 +9,15 @@ from collections.abc import Awaitable, Callable, Iterable
 from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
-from perdure.admin.api.invocations.unresolved import DJANGO_SERVICE
 from perdure.admin.api.operations.actions import check_retry, rerun
 from perdure.admin.api.operations.retry_decision import SKIP_REASONS
 from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
 from perdure.admin.api.rerun_safety.failure_points import (
     FailurePoint,
-    HandlerTraits,
     Obstacle,
-    find_failure,
 )
 from perdure.admin.api.rerun_safety.rerun_points import Cut
+from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of
 from perdure.node.invoker.rerun_state import has_stale_reads
@@ -34,15 +32,7 @@ _INHERITED = ("unverified", "saga_succeeded")
 
 def find_point(context: Context, target: InvocationId, row: Completed) -> FailurePoint | Obstacle:
     """Returns where a failed invocation can continue, or why it can't."""
-    store, spec = context.gateway.store(partition_key_of(target)), row.spec
-    service, handler = spec.target.service, spec.target.handler
-    route = context.registry.catalogue.latest(service, handler)
-    traits = HandlerTraits(
-        is_object=spec.target.kind == HandlerKind.EXCLUSIVE,
-        is_perdure_sdk=route is not None and route.is_perdure_sdk,
-        is_task=service.partition(".")[0] == DJANGO_SERVICE,
-    )
-    point = find_failure([entry for _, entry in store.journal.scan(target)], traits)
+    point = read_failure(context, target, row)
     if isinstance(point, FailurePoint) and _has_stale_state(context, target, row):
         return Obstacle("state_changed")
     return point

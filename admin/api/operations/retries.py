@@ -331,7 +331,16 @@ async def _read_facts(
         and summary.accepted_lsn == original.spec.accepted_lsn
         and any(call.span for call in calls)
     )
-    found = {call: await find_repetition(context, call, original, is_stopped) for call in calls}
+    found = {
+        call: await find_repetition(
+            context,
+            call,
+            original,
+            is_stopped,
+            from_failure=options.from_failure and not call.is_awaited,
+        )
+        for call in calls
+    }
     repeated = {call: each for call, each in found.items() if each.state != "never"}
     is_repeated = is_complete and len(repeated) == len(calls)
     handled = sum(each.is_handled for each in found.values())

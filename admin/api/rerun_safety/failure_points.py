@@ -84,6 +84,8 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     ):
         return _restart_saga(journal, undone.start, awaited, results)
     failures = _find_failures(journal, awaited, results)
+    # Waiting for another invocation isn't work, so the new run simply asks for its result again.
+    failures += _find_failed_attachments(journal)
     cut = min((at for at in failures if at > last), default=None)
     if cut is None and (failures or undone is not None):
         return Obstacle("went_on")
@@ -141,6 +143,22 @@ def _find_failures(
     ]
 
 
+def _find_failed_attachments(journal: Sequence[Entry]) -> list[int]:
+    """Returns the commands that waited for an invocation, such as a send, which then failed."""
+    failed = set[int]()
+    for entry in journal:
+        if entry.type == T.ATTACH_INVOCATION_COMPLETION:
+            message = pb.NotificationMessage.FromString(entry.payload)
+            failed.update([message.completion_id] if message.HasField("failure") else ())
+    return [
+        at
+        for at, entry in enumerate(journal)
+        if entry.type == T.ATTACH_INVOCATION_COMMAND
+        and pb.AttachInvocationCommandMessage.FromString(entry.payload).result_completion_id
+        in failed
+    ]
+
+
 def _find_pending(awaited: dict[int, int], results: dict[int, _Result], cut: int) -> set[int]:
     """Returns the entries of the retained steps and calls whose result the new run won't have."""
     return {
@@ -178,12 +196,21 @@ def _with_callees(journal: Sequence[Entry], cut: int, pending: set[int]) -> Fail
 def _restart_saga(
     journal: Sequence[Entry], cut: int, awaited: dict[int, int], results: dict[int, _Result]
 ) -> FailurePoint | Obstacle:
-    pending = {awaited[at] for at in _find_pending(awaited, results, cut)}
-    if _may_have_run(journal, pending) or has_started_step([*journal[cut:]]):
+    pending = _find_pending(awaited, results, cut)
+    if _may_have_run(journal, {awaited[at] for at in pending}) or has_started_step(
+        [*journal[cut:]]
+    ):
         return Obstacle("at_most_once")
+    # The block gets new keys, and so would another task's step that began before it.
+    if any(journal[at].type == T.RUN_COMMAND or awaited[at] in results for at in pending):
+        return Obstacle("went_on")
     # The call wouldn't be made again, and the saga may have undone its first steps.
     calls = (each for each in read_operations([*journal]) if each.entry >= cut)
-    if any(each.has_failed and each.may_be_shared and not each.is_compensation for each in calls):
+    has_waited = any(at >= cut for at in _find_failed_attachments(journal))
+    if any(
+        (each.has_failed or has_waited) and each.may_be_shared and not each.is_compensation
+        for each in calls
+    ):
         reason = "it may be shared or run only once, and it failed in a saga that has compensated"
         return Obstacle("callee_skipped", reason)
     return FailurePoint(cut, restarts_saga=True)

@@ -26,6 +26,7 @@ from perdure.admin.api.rerun_safety.compensations import (
     kept_commands,
     read_saga,
 )
+from perdure.admin.api.rerun_safety.stored_failures import read_kept_calls
 from perdure.core.errors import NotImplementedHere
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded
@@ -64,6 +65,7 @@ IS_WORKFLOW = parameters.flag("is_workflow", "Whether the callee is a reusable w
 HAS_FIXED_ID = parameters.flag("has_fixed_id", "Whether another call would attach to the callee.")
 IS_AWAITED = parameters.flag("is_awaited", "Whether the caller asked for the result.")
 IS_CLEANUP = parameters.flag("is_cleanup", "Whether the call is part of a cleanup.")
+FROM_FAILURE = parameters.flag("from_failure", "Whether the callers continue, or start over.")
 DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
 ROUTES = Routes("invocations")
 
@@ -104,6 +106,7 @@ class _Query(msgspec.Struct, frozen=True):
     is_workflow: bool
     has_fixed_id: bool
     depth: int
+    from_failure: bool
 
 
 @ROUTES.add(
@@ -121,6 +124,7 @@ class _Query(msgspec.Struct, frozen=True):
         HAS_FIXED_ID,
         IS_AWAITED,
         IS_CLEANUP,
+        FROM_FAILURE,
     ),
     errors=(400, 503),
 )
@@ -142,6 +146,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
         request.get(IS_WORKFLOW),
         request.get(HAS_FIXED_ID),
         request.get(DEPTH),
+        request.get(FROM_FAILURE),
     )
     return await _examine_caller(context, query)
 
@@ -150,13 +155,19 @@ def find_original(
     store: PartitionStore, id: InvocationId, row: Invocation
 ) -> tuple[InvocationId, Invocation]:
     """Follows reruns from a step back to the invocation whose calls they are still serving."""
-    while kept_commands(row) and row.spec.source.kind == SourceKind.RESTART:
+    while _keeps_callers(row) and row.spec.source.kind == SourceKind.RESTART:
         earlier_id = row.spec.source.invocation or id
         earlier = store.invocations.get(earlier_id)
         if earlier is None or earlier.spec.accepted_lsn >= row.spec.accepted_lsn:
             break
         id, row = earlier_id, earlier
     return id, row
+
+
+def _keeps_callers(rerun: Invocation | None) -> bool:
+    """Returns whether a rerun still serves its original's callers, unlike one that starts over."""
+    run = rerun.spec.run if rerun is not None else None
+    return run is not None and (run.serves_caller or kept_commands(rerun) > 0)
 
 
 def has_newer_rerun(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
@@ -204,13 +215,20 @@ def _has_fixed_id(store: PartitionStore, id: InvocationId, row: Invocation) -> b
 
 
 async def find_repetition(
-    context: Context, call: HandlerCall, callee: Invocation, is_stopped: bool, depth: int = 0
+    context: Context,
+    call: HandlerCall,
+    callee: Invocation,
+    is_stopped: bool,
+    depth: int = 0,
+    *,
+    from_failure: bool = False,
 ) -> Repetition:
     """Determines whether retrying a direct or indirect caller would repeat ``call``.
 
     Callers that were cancelled or killed are normally ignored. Set ``is_stopped`` if the callee
     itself was cancelled or killed. Such callers are then considered too, because a bulk retry that
-    selects the callee is expected to select them as well.
+    selects the callee is expected to select them as well. Set ``from_failure`` for a send whose
+    callers continue from their failure. They then repeat it only if it is in a compensated saga.
 
     Raises:
         PerdureError: A caller's partition can't be read.
@@ -220,7 +238,9 @@ async def find_repetition(
     has_fixed_id = _has_fixed_id(context.gateway.store(partition_key_of(call.id)), call.id, callee)
     partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
-        query = _Query(call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth)
+        query = _Query(
+            call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth, from_failure
+        )
         return await _examine_caller(context, query)
     path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
     values = {
@@ -233,6 +253,7 @@ async def find_repetition(
         IS_AWAITED.name: str(call.is_awaited).lower(),
         IS_CLEANUP.name: str(call.is_cleanup).lower(),
         DEPTH.name: depth,
+        FROM_FAILURE.name: str(from_failure).lower(),
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
@@ -275,20 +296,28 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
         return found
     # A rerun attaches to the workflow that it has started. Only a new call starts it again.
     own = NEVER if query.is_workflow or query.has_fixed_id else _by_own_retry(store, row, query)
+    if query.from_failure:
+        own = _by_continuing(context, row, query, own)
     if own == DONE:
         return own
     is_handled = query.call.is_awaited and _has_carried_on(store, row, query)
     if query.call.is_awaited and _is_called_off(store, row, query):
         own = replace(own, is_called_off=True)
-    # A rerun from the start has no callers, unlike one that only continues from a step.
-    is_restarted = any(not kept_commands(each) for _, each in _reruns(store, row))
+    is_restarted = any(not _keeps_callers(each) for _, each in _reruns(store, row))
     id, original = find_original(store, caller, row)
     calls, has_no_others = calls_of(context, id, original)
     if not has_no_others or query.depth == _DEPTH_MAX or (is_restarted and own.state != "never"):
         return replace(own, is_handled=is_handled)
     repetitions = []
     for call in calls:
-        above = await find_repetition(context, call, original, query.is_stopped, query.depth + 1)
+        above = await find_repetition(
+            context,
+            call,
+            original,
+            query.is_stopped,
+            query.depth + 1,
+            from_failure=query.from_failure,
+        )
         if above == NEVER:
             return replace(own, is_handled=is_handled)
         repetitions.append(above)
@@ -399,6 +428,23 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
         return Repetition("pending", (format_invocation_id(latest_id),))
     # The rerun may have been stopped before it got as far as the call.
     return DONE if is_discarded and _has_called(store, latest_id, query.handler) else NEVER
+
+
+def _by_continuing(context: Context, row: Invocation, query: _Query, own: Repetition) -> Repetition:
+    """Corrects ``own``, which assumes that the caller starts over, for one that continues.
+
+    A call that isn't kept is left to the caller, which may have undone the reason for it.
+    """
+    store = context.gateway.store(partition_key_of(query.call.caller))
+    *_, (id, latest) = (query.call.caller, row), *_reruns(store, row)
+    if not isinstance(latest, Completed) or latest.is_success:
+        return own
+    is_kept = read_kept_calls(context, id, latest).get(query.call.id)
+    if is_kept is None:
+        return DONE if own.state == "pending" else own
+    if is_kept or _is_unwanted(store, id, latest, query):
+        return NEVER
+    return Repetition("pending", (format_invocation_id(id),))
 
 
 def _reruns(

@@ -1,0 +1,44 @@
+"""Applies the rule in ``failure_points.py`` to a stored invocation."""
+
+from perdure.admin.api.http.context import Context
+from perdure.admin.api.rerun_safety.failure_points import (
+    FailurePoint,
+    HandlerTraits,
+    Obstacle,
+    find_failure,
+)
+from perdure.core.ids import InvocationId, partition_key_of
+from perdure.engine.invocations.shared_calls import call_in
+from perdure.engine.tables.invocations import Completed, HandlerKind
+from perdure.proto.runs import DJANGO_SERVICE
+
+_CACHED_RUNS_MAX = 64
+
+
+def read_failure(context: Context, id: InvocationId, row: Completed) -> FailurePoint | Obstacle:
+    """Returns where the journal of a failed invocation can continue, or why it can't."""
+    store, target = context.gateway.store(partition_key_of(id)), row.spec.target
+    route = context.registry.catalogue.latest(target.service, target.handler)
+    traits = HandlerTraits(
+        is_object=target.kind == HandlerKind.EXCLUSIVE,
+        is_perdure_sdk=route is not None and route.is_perdure_sdk,
+        is_task=target.service.partition(".")[0] == DJANGO_SERVICE,
+    )
+    return find_failure([entry for _, entry in store.journal.scan(id)], traits)
+
+
+def read_kept_calls(context: Context, id: InvocationId, row: Completed) -> dict[InvocationId, bool]:
+    """Returns, for each call of a failed run, whether the run can continue and keep that call.
+
+    The result is cached, because thousands of sends may ask about the same long journal.
+    """
+    cache, run = context.kept_calls, (id, row.spec.accepted_lsn)
+    if run not in cache:
+        if len(cache) == _CACHED_RUNS_MAX:
+            cache.clear()
+        point = read_failure(context, id, row)
+        cut = point.cut if isinstance(point, FailurePoint) else 0
+        journal = context.gateway.store(partition_key_of(id)).journal.scan(id)
+        calls = (call_in(entry) for _, entry in journal)
+        cache[run] = {call: at < cut for at, call in enumerate(calls) if call is not None}
+    return cache[run]
