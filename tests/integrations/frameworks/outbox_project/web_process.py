@@ -33,6 +33,7 @@ def place_order(number: int, is_committed: bool) -> str:
 def main() -> None:
     """Has each order placed by a process of its own, which is killed right after the commit."""
     dice, count = Random(1), int(sys.argv[1])
+    connection.close()  # This loads the database driver, which each process would otherwise import.
     for number in range(count):
         is_committed = dice.random() < 0.8
         process = os.fork()
