@@ -1,9 +1,15 @@
 """Invocations that continue from their failure, judged by the product simulator's invariants."""
 
+from collections import Counter
+
 import pytest
 from tests.simulation.harness.product.effects import stories as s
 from tests.simulation.harness.product.effects import tree as t
-from tests.simulation.harness.product.effects.continuing_checks import CALLEES, CONTINUED
+from tests.simulation.harness.product.effects.continuing_checks import (
+    CALLEES,
+    CONTINUED,
+    NOT_CONTINUED,
+)
 from tests.simulation.harness.product.effects.simulation import simulate
 from tests.simulation.harness.product.scenario import Action, Disrupt
 from tests.simulation.harness.product.simulation import Report
@@ -57,3 +63,26 @@ def test_a_crash_during_the_job_repeats_no_booking(after_ms: int) -> None:
     crash = Disrupt(after=after_ms / 1000)
     report = play(*fail_two_calls_down("service"), during=(crash,), seed=after_ms)
     assert list_effects(report) == ["book 1.2", "book 1.3.4", "book 1.3.5.6", "book 1.3.5.8"]
+
+
+def test_a_step_that_began_before_a_compensated_saga_gets_no_new_key() -> None:
+    charge = t.Book(3, t.Step(1, "broken"))
+    report = play(t.Group(2, (charge, t.Saga(4, (t.Book(5), t.Sleep(6, 6))))))
+    assert (report.cases[CONTINUED], report.cases[NOT_CONTINUED]) == (0, 1)
+
+
+@pytest.mark.parametrize("target", TARGETS)
+@pytest.mark.parametrize(
+    "body", [(t.Raise(3),), (t.Saga(3, (t.Book(4), t.Raise(5))),)], ids=["no step", "saga"]
+)
+def test_a_call_that_continued_from_its_start_is_still_left_to_its_caller(body, target) -> None:
+    report = play(t.Call(2, body, target))
+    runs = Counter(run.place for run in report.ledger.runs.values())
+    assert runs["1.2"] == runs["1"]
+
+
+@pytest.mark.parametrize(("mode", "target"), [("send", "service"), ("attach", "workflow")])
+def test_a_failed_send_continues_too(mode, target: t.Target) -> None:
+    send = t.Call(2, (t.Book(3), BUG, t.Book(4)), target, mode)
+    report = play(send, t.Check(5, t.Step(2, "broken")))
+    assert list_effects(report) == ["book 1.2.3", "book 1.2.4"]

@@ -13,8 +13,8 @@ from tests.simulation.harness.product.mutations import Mutation
 from tests.simulation.harness.product.scenario import Action
 
 from perdure import Retry
-from perdure.admin.api.operations import actions, bulk_retry, continuing, retries
-from perdure.admin.api.rerun_safety import failure_points
+from perdure.admin.api.operations import actions, bulk_retry, retries
+from perdure.admin.api.rerun_safety import failure_points, stored_failures
 from perdure.admin.api.rerun_safety.failure_points import FailurePoint
 from perdure.core import hashing
 from perdure.engine import objects
@@ -299,7 +299,7 @@ _CONTINUING = [
     Mutation(
         "continuing-keeps-finished-steps",
         "continuing keeps the results before the failure",
-        patch.object(continuing, "find_failure", return_value=FailurePoint(1)),
+        patch.object(stored_failures, "find_failure", return_value=FailurePoint(1)),
         _continuing(t.Book(2), _BUG),
     ),
     Mutation(
