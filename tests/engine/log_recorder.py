@@ -49,6 +49,7 @@ _AS_WRITTEN = (
     "test_changed_arguments.py",
     "test_child_blocks.py",
     "test_commands.py::test_state_keys_are_listed_by_prefix",
+    "test_continued_failures.py",
     "test_debounce_order.py",
     "test_derived_seeds.py",
     "test_early_signals.py",

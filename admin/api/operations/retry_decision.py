@@ -48,7 +48,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
     "retried": "it has been retried before",
-    "left_to_caller": "retrying its caller will repeat the call",
+    "left_to_caller": "it is retried through its caller",
     "repeated": "a rerun of its caller repeats the call",
     "key_reused": "its key has been used again",
     "superseded": "a newer call with its unique or debounce key has replaced it",
@@ -61,7 +61,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "unverified": "it, or a call that it would repeat, can't be checked for skipped compensations "
     "or at-most-once steps, because it was killed, gave up, is unfinished or has lost its journal",
     "saga_succeeded": "a saga has succeeded in it or in one of its calls, and a retry would repeat "
-    "that work. To keep the work, use `perdure invocations rerun --from-step`",
+    "that work. To keep the work, use `--from-failure` or `perdure invocations rerun --from-step`",
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation was skipped, failed again, or can't be repeated safely: "
     "undo the remaining work, then rerun it with --force",

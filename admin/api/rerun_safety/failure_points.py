@@ -4,8 +4,8 @@ Nothing records which error ended a handler, and this rule doesn't need to know.
 and call, and forgets the failures that arrived after the last of them was recorded, because the
 handler has done nothing about those.
 
-*Work* is a command whose effect a rerun can't take back. A *failure* is a failed step or call, a
-cancellation, or a timer that fired during work that never finished.
+*Work* is a command whose effect a rerun can't take back. A *failure* is a failed step, call or
+attachment, a cancellation, or a timer that fired during work that never finished.
 """
 
 from collections.abc import Sequence

@@ -32,7 +32,8 @@ async def check_compensations(context: Context, target: InvocationId, cut: int) 
     if work.is_stuck:
         advice = "Undo"
     elif work.due:
-        advice = "Use `perdure invocations retry`, which repeats the compensation first. Or undo"
+        command = "perdure invocations retry --from-failure"
+        advice = f"Use `{command}`, which repeats the compensation first. Or undo"
     else:
         return
     raise Unprocessable(

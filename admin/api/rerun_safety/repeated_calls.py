@@ -253,7 +253,7 @@ async def find_repetition(
         IS_AWAITED.name: str(call.is_awaited).lower(),
         IS_CLEANUP.name: str(call.is_cleanup).lower(),
         DEPTH.name: depth,
-        FROM_FAILURE.name: str(from_failure).lower(),
+        **({FROM_FAILURE.name: "true"} if from_failure else {}),
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
