@@ -48,12 +48,6 @@ RELOAD_STATE = "reload state"
 MIX_UP_MARKER = "results were mixed up"
 """The name of a step that no code calls, so that every replay stops at it, in any release."""
 
-DJANGO_SERVICE = "DjangoTask"
-"""The name of the service that runs Django's tasks, or its prefix before a dot."""
-
-TASK_REPORT = "task_finished"
-"""The name of the step that sends Django's signal for a task that was interrupted."""
-
 ANNOUNCEMENT_SUFFIX = " begins"
 """Follows the name of a ``once`` step in the journal entry that announces the step."""
 

@@ -33,7 +33,7 @@ from perdure.proto.journal_commands import COMMANDS
 # immediately. A timer restarts with its remaining time.
 _REPEATED_ALWAYS = (T.SLEEP_COMPLETION,)
 _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
-_CONTINUED_IF_FAILED = (T.RUN_COMPLETION, T.CALL_COMPLETION)
+_CONTINUED_IF_FAILED = (T.RUN_COMPLETION, T.CALL_COMPLETION, T.ATTACH_INVOCATION_COMPLETION)
 
 
 def retain(
@@ -44,7 +44,7 @@ def retain(
     Retains the entries before ``command.cut``, along with any results that they received later.
     However, a sleep that ended or a step that failed after the cut runs again, so that the old
     timeout or failure doesn't end the new run immediately. If the run continues from a failure,
-    the same goes for a call, and a timer that fired after the cut starts again in full.
+    so does the wait for a failed call or send, and a timer starts again in full.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -170,11 +170,23 @@ def wait_again(
                 continued_calls.follow(context, callee, sink)
             else:
                 context.send(callee, Attach(callee, sink, True))
+        elif continues and (wait := _as_attachment(entry)) is not None:
+            callee = parse_invocation_id(wait.invocation_id)
+            sink = invocation.sink(wait.result_completion_id, T.ATTACH_INVOCATION_COMPLETION)
+            context.send(callee, Attach(callee, sink, True, follows_reruns=True))
         elif entry.type != T.RUN_COMMAND:
             EFFECTS[entry.type](invocation, Append(entry.type, entry.payload))
     assert spec.prefix is not None
     prefix = msgspec.structs.replace(spec.prefix, journal_length=journal.length)
     return msgspec.structs.replace(spec, prefix=prefix)
+
+
+def _as_attachment(entry: Entry) -> pb.AttachInvocationCommandMessage | None:
+    """Returns the message of a command that attaches to an invocation by its ID, or else None."""
+    if entry.type != T.ATTACH_INVOCATION_COMMAND:
+        return None
+    message = pb.AttachInvocationCommandMessage.FromString(entry.payload)
+    return message if message.HasField("invocation_id") else None
 
 
 def write_journal(

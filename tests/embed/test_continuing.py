@@ -160,6 +160,10 @@ async def attached() -> None:
     await Invoice("a").run.send("plain").result()
 
 
+async def attached_service() -> None:
+    await order.send("plain").result()
+
+
 async def refunded_attached() -> None:
     try:
         await attached()
@@ -396,6 +400,8 @@ def test_handler_continues_after_giving_up_or_an_at_most_once_step(durable, way)
         ("object_call", 1),
         ("blocking_call", 1),
         ("gathered_calls", 1),
+        ("attached", 1),
+        ("attached_service", 1),
     ],
 )
 def test_failed_calls_continue_with_their_caller(durable, way, callees):
@@ -404,7 +410,7 @@ def test_failed_calls_continue_with_their_caller(durable, way, callees):
     assert statuses(durable)["succeeded"] == callees + 1 + (way == "gathered_calls")
 
 
-@pytest.mark.parametrize("way", ["plain", "deep_call", "object_call"])
+@pytest.mark.parametrize("way", ["plain", "deep_call", "object_call", "attached_service"])
 def test_key_survives_several_failures(durable, way):
     fail(durable, order, way)
     assert continue_failed(durable).done == continue_failed(durable).done == 1
@@ -413,7 +419,7 @@ def test_key_survives_several_failures(durable, way):
     assert keys["mail"] == keys["mail"][:1] * 4
 
 
-@pytest.mark.parametrize("way", ["sent", "sent_by_callee", "attached"])
+@pytest.mark.parametrize("way", ["sent", "sent_by_callee"])
 def test_failed_send_continues_by_itself(durable, way):
     fail(durable, order, way)
     assert recover(durable).done == 2

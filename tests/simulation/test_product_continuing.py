@@ -81,7 +81,9 @@ def test_a_call_that_continued_from_its_start_is_still_left_to_its_caller(body, 
     assert runs["1.2"] == runs["1"]
 
 
-@pytest.mark.parametrize(("mode", "target"), [("send", "service"), ("attach", "workflow")])
+@pytest.mark.parametrize(
+    ("mode", "target"), [("send", "service"), ("attach", "service"), ("attach", "workflow")]
+)
 def test_a_failed_send_continues_too(mode, target: t.Target) -> None:
     send = t.Call(2, (t.Book(3), BUG, t.Book(4)), target, mode)
     report = play(send, t.Check(5, t.Step(2, "broken")))

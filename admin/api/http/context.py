@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
-from typing import Any, TypeVar, Unpack
+from typing import Any, Literal, TypeVar, Unpack
 
 import msgspec
 
@@ -24,6 +24,8 @@ from perdure.engine.commands.commands import Command
 from perdure.node.ingress.streams import StreamEndpoint
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 
+CallFate = Literal["kept", "continued", "discarded"]
+
 
 class Context(NodeComponents, frozen=True, kw_only=True):
     """The node's components, plus the state that only the admin API needs."""
@@ -42,8 +44,8 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     open_retries: dict[Hashable, Callable[[Sequence[str]], Awaitable[list[Any]]]] = msgspec.field(
         default_factory=dict
     )
-    # For recently examined runs, whether continuing from the failure keeps each of their calls.
-    kept_calls: dict[tuple[InvocationId, int], dict[InvocationId, bool]] = msgspec.field(
+    # For recently examined runs, what continuing from the failure does with each of their calls.
+    call_fates: dict[tuple[InvocationId, int], dict[InvocationId, CallFate]] = msgspec.field(
         default_factory=dict
     )
     # The objects with a call that is about to continue from its failure, and will take the lock.

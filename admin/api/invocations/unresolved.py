@@ -18,11 +18,11 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
 )
 from perdure.admin.error_patterns import find_origin, find_step_origin, pattern_of
+from perdure.core.django_tasks import DJANGO_SERVICE
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.engine.tables import invocations
-from perdure.proto.runs import DJANGO_SERVICE
 
 _CALLER_TIMEOUT_S = 1.0
 

@@ -16,6 +16,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from perdure.admin.api.rerun_safety.compensations import BUILTIN_PREFIX, read_operations
 from perdure.admin.api.rerun_safety.rerun_points import find_undone_span
 from perdure.admin.api.rerun_safety.started_steps import has_started_step
+from perdure.core.django_tasks import TASK_REPORT
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.invocations.children import calls_in
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL, is_cancel_signal
@@ -24,7 +25,7 @@ from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.journal_commands import decode_entry
-from perdure.proto.runs import TASK_REPORT, USER_STEP_FIELD, is_internal_name
+from perdure.proto.runs import USER_STEP_FIELD, is_internal_name
 from perdure.proto.step_marks import MARK_BASE
 
 _WORK = (
@@ -36,7 +37,7 @@ _WORK = (
 )
 _WRITES = (T.SET_STATE_COMMAND, T.CLEAR_STATE_COMMAND, T.CLEAR_ALL_STATE_COMMAND)
 _AWAITED = (T.RUN_COMMAND, T.CALL_COMMAND)
-_RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION)
+_RESULTS = (T.RUN_COMPLETION, T.CALL_COMPLETION, T.ATTACH_INVOCATION_COMPLETION)
 
 
 class HandlerTraits(NamedTuple):
@@ -77,6 +78,7 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     """Returns where the completed run with this journal can continue, or why it can't."""
     work = {at: each for at, entry in enumerate(journal) if (each := _as_work(entry, traits))}
     awaited = {at: work[at].result_completion_id for at in work if journal[at].type in _AWAITED}
+    awaited |= {at: each.result_completion_id for at, each in _read_attachments(journal).items()}
     results = _read_results(journal)
     last, undone = max(work, default=0), find_undone_span(journal)
     if undone is not None and all(
@@ -84,8 +86,6 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     ):
         return _restart_saga(journal, undone.start, awaited, results)
     failures = _find_failures(journal, awaited, results)
-    # Waiting for another invocation isn't work, so the new run simply asks for its result again.
-    failures += _find_failed_attachments(journal)
     cut = min((at for at in failures if at > last), default=None)
     if cut is None and (failures or undone is not None):
         return Obstacle("went_on")
@@ -120,7 +120,7 @@ def _is_bookkeeping(step: pb.RunCommandMessage, traits: HandlerTraits) -> bool:
 
 
 def _read_results(journal: Sequence[Entry]) -> dict[int, _Result]:
-    """Returns the results of steps and calls, by completion ID."""
+    """Returns the results of steps, calls and attachments, by completion ID."""
     results = {}
     for at, entry in enumerate(journal):
         if entry.type in _RESULTS:
@@ -143,20 +143,13 @@ def _find_failures(
     ]
 
 
-def _find_failed_attachments(journal: Sequence[Entry]) -> list[int]:
-    """Returns the commands that waited for an invocation, such as a send, which then failed."""
-    failed = set[int]()
-    for entry in journal:
-        if entry.type == T.ATTACH_INVOCATION_COMPLETION:
-            message = pb.NotificationMessage.FromString(entry.payload)
-            failed.update([message.completion_id] if message.HasField("failure") else ())
-    return [
-        at
+def _read_attachments(journal: Sequence[Entry]) -> dict[int, pb.AttachInvocationCommandMessage]:
+    """Returns the commands that wait for an invocation, such as a send. They aren't work."""
+    return {
+        at: pb.AttachInvocationCommandMessage.FromString(entry.payload)
         for at, entry in enumerate(journal)
         if entry.type == T.ATTACH_INVOCATION_COMMAND
-        and pb.AttachInvocationCommandMessage.FromString(entry.payload).result_completion_id
-        in failed
-    ]
+    }
 
 
 def _find_pending(awaited: dict[int, int], results: dict[int, _Result], cut: int) -> set[int]:
@@ -184,7 +177,14 @@ def _with_callees(journal: Sequence[Entry], cut: int, pending: set[int]) -> Fail
     signals = (e.payload for e in journal if e.type == T.SEND_SIGNAL_COMMAND)
     messages = map(pb.SendSignalCommandMessage.FromString, signals)
     cancelled = {each.target_invocation_id for each in messages if each.idx == CANCEL_SIGNAL}
-    calls = [each for each in calls_in(journal) if each.index in pending]
+    attached = {
+        each.invocation_id for at, each in _read_attachments(journal).items() if at in pending
+    }
+    calls = [
+        each
+        for each in calls_in(journal)
+        if each.index in pending or (each.is_send and format_invocation_id(each.callee) in attached)
+    ]
     for call in calls:
         if format_invocation_id(call.callee) in cancelled:
             return Obstacle("callee_skipped", "it was cancelled")
@@ -206,7 +206,8 @@ def _restart_saga(
         return Obstacle("went_on")
     # The call wouldn't be made again, and the saga may have undone its first steps.
     calls = (each for each in read_operations([*journal]) if each.entry >= cut)
-    has_waited = any(at >= cut for at in _find_failed_attachments(journal))
+    failed = {id for id, result in results.items() if result.failure is not None}
+    has_waited = any(at >= cut and awaited[at] in failed for at in _read_attachments(journal))
     if any(
         (each.has_failed or has_waited) and each.may_be_shared and not each.is_compensation
         for each in calls

@@ -26,7 +26,7 @@ from perdure.admin.api.rerun_safety.compensations import (
     kept_commands,
     read_saga,
 )
-from perdure.admin.api.rerun_safety.stored_failures import read_kept_calls
+from perdure.admin.api.rerun_safety.stored_failures import read_call_fates
 from perdure.core.errors import NotImplementedHere
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded
@@ -433,15 +433,17 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
 def _by_continuing(context: Context, row: Invocation, query: _Query, own: Repetition) -> Repetition:
     """Corrects ``own``, which assumes that the caller starts over, for one that continues.
 
-    A call that isn't kept is left to the caller, which may have undone the reason for it.
+    If the caller can't continue, the call is left to it, since it may have undone related work.
     """
     store = context.gateway.store(partition_key_of(query.call.caller))
     *_, (id, latest) = (query.call.caller, row), *_reruns(store, row)
     if not isinstance(latest, Completed) or latest.is_success:
         return own
-    is_kept = read_kept_calls(context, id, latest).get(query.call.id)
-    if is_kept is None:
+    fate = read_call_fates(context, id, latest).get(query.call.id)
+    if fate is None:
         return DONE if own.state == "pending" else own
+    # An ancestor that continues the sender leaves the send itself alone.
+    is_kept = fate == "kept" or (fate == "continued" and query.depth > 0)
     if is_kept or _is_unwanted(store, id, latest, query):
         return NEVER
     return Repetition("pending", (format_invocation_id(id),))

@@ -1,16 +1,16 @@
 """Applies the rule in ``failure_points.py`` to a stored invocation."""
 
-from perdure.admin.api.http.context import Context
+from perdure.admin.api.http.context import CallFate, Context
 from perdure.admin.api.rerun_safety.failure_points import (
     FailurePoint,
     HandlerTraits,
     Obstacle,
     find_failure,
 )
+from perdure.core.django_tasks import DJANGO_SERVICE
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.engine.invocations.shared_calls import call_in
 from perdure.engine.tables.invocations import Completed, HandlerKind
-from perdure.proto.runs import DJANGO_SERVICE
 
 _CACHED_RUNS_MAX = 64
 
@@ -27,18 +27,21 @@ def read_failure(context: Context, id: InvocationId, row: Completed) -> FailureP
     return find_failure([entry for _, entry in store.journal.scan(id)], traits)
 
 
-def read_kept_calls(context: Context, id: InvocationId, row: Completed) -> dict[InvocationId, bool]:
-    """Returns, for each call of a failed run, whether the run can continue and keep that call.
+def read_call_fates(
+    context: Context, id: InvocationId, row: Completed
+) -> dict[InvocationId, CallFate]:
+    """Returns what becomes of each call and send of a failed run if the run continues.
 
     The result is cached, because thousands of sends may ask about the same long journal.
     """
-    cache, run = context.kept_calls, (id, row.spec.accepted_lsn)
+    cache, run = context.call_fates, (id, row.spec.accepted_lsn)
     if run not in cache:
         if len(cache) == _CACHED_RUNS_MAX:
             cache.clear()
-        point = read_failure(context, id, row)
-        cut = point.cut if isinstance(point, FailurePoint) else 0
+        found = read_failure(context, id, row)
+        point = found if isinstance(found, FailurePoint) else FailurePoint(cut=0)
         journal = context.gateway.store(partition_key_of(id)).journal.scan(id)
-        calls = (call_in(entry) for _, entry in journal)
-        cache[run] = {call: at < cut for at, call in enumerate(calls) if call is not None}
+        calls = enumerate(call_in(entry) for _, entry in journal)
+        cache[run] = {call: "kept" if at < point.cut else "discarded" for at, call in calls if call}
+        cache[run] |= dict.fromkeys(point.callees, "continued")
     return cache[run]

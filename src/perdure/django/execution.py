@@ -21,6 +21,7 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules, import_string
 
+from perdure.core.django_tasks import TASK_REPORT
 from perdure.core.labels import DEADLINE_MESSAGE
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.django.declarations import TaskOptions, options_of
@@ -40,7 +41,6 @@ from perdure.django.tasks_api import (
     task_started,
 )
 from perdure.django.unique_tasks import fill_unique
-from perdure.proto.runs import TASK_REPORT
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.inputs import wait_for_new_code
