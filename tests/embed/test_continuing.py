@@ -191,6 +191,22 @@ async def beside_saga() -> None:
     raise TerminalError("an item failed")
 
 
+async def undone_by_handler() -> None:
+    async with Saga() as saga:
+        saga.undo(order, "refund_and_notify")
+        await plain()
+
+
+async def refund_and_notify() -> None:
+    await do("refund")
+    await do("notify")
+
+
+async def one_object_twice() -> None:
+    await asyncio.gather(Account("a").audit(), Account("a").audit(), return_exceptions=True)
+    raise TerminalError("an item failed")
+
+
 async def call_of_saga() -> None:
     await order("call_in_saga")
 
@@ -326,6 +342,12 @@ class Account(Object, name="ContinuedAccount", elsewhere=True):
         self.events.append("started")
         await plain()
         self.events.append("billed")
+
+    @handler
+    async def audit(self) -> None:
+        count = len(self.events)
+        await do("mail")
+        self.events.append(f"{count} events")
 
     @handler
     async def note(self, event: str) -> list[str]:
@@ -502,6 +524,38 @@ def test_failed_compensation_finishes_first(durable, way):
     assert recover(durable).done == 1
     assert done[-5:] == ["quote", "charge", "refund", "charge", "mail"]
     assert statuses(durable)["succeeded"] == 1 + (way == "compensated_call")
+    assert keys["refund"] == keys["refund"][:1] * 2
+
+
+@pytest.mark.warns("compensation .* failed")
+@pytest.mark.parametrize("early_attempts", [0, 2])
+def test_failed_compensation_handler_keeps_its_completed_steps(durable, early_attempts):
+    outages.add("notify")
+    fail(durable, order, "undone_by_handler")
+    for _ in range(early_attempts):
+        durable.client.list(status="failed").retry(from_failure=True)
+        durable.advance(seconds=5)
+    outages.clear()
+    report = durable.client.list(status="failed").retry(from_failure=True)
+    durable.advance(seconds=5)
+    assert needing_review(report) == set()
+    assert done == ["charge", "refund", "notify", "charge", "mail"]
+    assert len({*keys["notify"]}) == 1
+
+
+@pytest.mark.warns("compensation do failed")
+def test_cancelled_saga_only_finishes_its_compensation(durable):
+    outages.clear()
+    outages.add("refund")
+    stalls.add("mail")
+    fail(durable, order, "compensated").cancel()
+    durable.advance(seconds=5)
+    outages.clear()
+    stalls.clear()
+    durable.client.list(status="failed").retry(from_failure=True)
+    durable.advance(hours=1)
+    assert done == ["quote", "charge", "refund"]
+    assert keys["refund"] == keys["refund"][:1] * 2
 
 
 @pytest.mark.parametrize(
@@ -513,6 +567,7 @@ def test_failed_compensation_finishes_first(durable, way):
         ("refunded_attached", "went_on"),
         ("attached_in_saga", "callee_skipped"),
         ("beside_saga", "went_on"),
+        ("one_object_twice", "callee_skipped"),
         ("looped", "went_on"),
         ("unsure", "at_most_once"),
         ("two_calls", "callee_skipped"),

@@ -390,7 +390,8 @@ def _plan(
         journal = [entry for _, entry in store.journal.scan(target)]
         cut = find_cut(journal, point)
         check_state(store, row, journal, cut)
-        if stays_cancelled := keeps_cancellation(journal, cut):
+        start = (point.compensation or cut) if isinstance(point, Cut) else cut
+        if stays_cancelled := keeps_cancellation(journal, start):
             context.gateway.check_version(RERUNS_KEEP_CANCELLATION, "reruns of a cancelled saga")
     pin, serving = _choose_code(context, row, cut, deployment)
     if cut > 1 and serving is not None:

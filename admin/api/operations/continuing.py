@@ -4,6 +4,7 @@ The whole tree of calls is checked before any of it starts. The callees then sta
 the caller's new run attaches to their reruns instead of receiving their old failures.
 """
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 
 from msgspec.structs import replace
@@ -48,13 +49,17 @@ async def continue_tree(
     submit: Submit,
 ) -> RetryVerdict:
     """Continues an invocation's failed calls and then the invocation, or only checks them."""
-    start = point.cut if point.restarts_saga else Cut(point.cut)
+    start = point.cut if point.restarts_saga else Cut(point.cut, point.compensation)
     callees = [*map(format_invocation_id, point.callees)]
     inner = replace(
         options,
         include=tuple(each for each in options.include if each in _INHERITED),
         caller_path=(*options.caller_path, verdict.id),
     )
+    if row.spec.target.kind == HandlerKind.EXCLUSIVE:
+        store = context.gateway.store(partition_key_of(target))
+        has_used_state = has_stale_reads(store, target, row.spec, is_claimed=True)
+        verdict = replace(verdict, objects=((lock_of(row.spec).hex(), has_used_state),))
     if options.dry_run or (callees and not options.caller_path):  # Otherwise, this has been done.
         await check_retry(context, target, row, options.deployment, start)
         checked = _add_callees(
@@ -94,6 +99,15 @@ def _has_stale_state(context: Context, target: InvocationId, row: Completed) -> 
 def _add_callees(verdict: RetryVerdict, callees: list[RetryVerdict]) -> RetryVerdict:
     """Returns a caller's verdict, given those of its callees."""
     due = [*verdict.due, *(cleanup for each in callees for cleanup in each.due)]
+    objects = (
+        *verdict.objects,
+        *(use for each in callees if not each.skip for use in each.objects),
+    )
+    # If a callee is skipped at the last moment, the report still counts those that have started.
+    started = (each for each in callees if each.run_id)
+    verdict = replace(
+        verdict, callee_ids=tuple(id for each in started for id in (each.id, *each.callee_ids))
+    )
     blocked = [each for each in callees if each.error or each.skip not in _ATTACHABLE]
     for each in blocked:
         if each.skip == "callee_skipped":  # The innermost call has the reason.
@@ -104,11 +118,18 @@ def _add_callees(verdict: RetryVerdict, callees: list[RetryVerdict]) -> RetryVer
             return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())
     if blocked:
         return replace(verdict, skip="compensating", due=due, warnings=())
+    calls = Counter(lock for lock, _ in objects)
+    if not verdict.callee_ids and any(
+        has_used_state and calls[lock] > 1 for lock, has_used_state in objects
+    ):
+        refusal = "it used the state of an object that another of the failed calls may change"
+        return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())
     continued = [each for each in callees if each.skip is None]
     warnings = (*verdict.warnings, *(code for each in continued for code in each.warnings))
     return replace(
         verdict,
         due=due,
+        objects=objects,
         warnings=(*dict.fromkeys(warnings),),
         callee_ids=tuple(id for each in continued for id in (each.id, *each.callee_ids)),
     )

@@ -259,6 +259,10 @@ async def _resume(
     store = context.gateway.store(partition_key_of(target))
     saga = read_saga(store, target, row)
     is_safe = saga.state == "resumable"
+    if is_safe and options.from_failure:  # The compensation itself must not start over either.
+        point = FailurePoint(saga.entry + 1, (*filter(None, [saga.call]),), False, saga.entry)
+        options = replace(options, resumes=False)
+        return await continue_tree(context, target, row, point, verdict, options, submit)
     if saga.call is not None:
         call_id = format_invocation_id(saga.call)
         call, found = await read_work(context, call_id), await survey(context, call_id)

@@ -48,7 +48,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
     "retried": "it has been retried before",
-    "left_to_caller": "it is retried through its caller",
+    "left_to_caller": "it is left to its caller, and is retried only if the caller is",
     "repeated": "a rerun of its caller repeats the call",
     "key_reused": "its key has been used again",
     "superseded": "a newer call with its unique or debounce key has replaced it",

@@ -42,6 +42,7 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     - `due` lists the failed compensations that have to be repeated.
     - `refusal` says why one of them, or a callee, couldn't be started.
     - `callee_ids` lists the failed calls, at any depth, that continue along with it.
+    - `objects` has the lock of each exclusive call among them, and whether it has used state.
     """
 
     id: str
@@ -55,6 +56,7 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     due: list[Cleanup] = []
     refusal: str = ""
     callee_ids: tuple[str, ...] = ()
+    objects: tuple[tuple[str, bool], ...] = ()
 
     def explain(self, reason: str) -> str:
         """Adds the refusal, if there was one, to the general reason for a skip."""

@@ -55,11 +55,13 @@ class FailurePoint(NamedTuple):
     """How many entries to retain, and the callees that have to continue first.
 
     If ``restarts_saga`` is true, ``cut`` is the start of a block that has been compensated.
+    ``compensation`` is set if the run continues only to finish the compensation at that entry.
     """
 
     cut: int
     callees: tuple[InvocationId, ...] = ()
     restarts_saga: bool = False
+    compensation: int = 0
 
 
 class Obstacle(NamedTuple):

@@ -29,9 +29,13 @@ class After(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """A starting point from ``find_failure``: the first entry to discard, which may be a result."""
+    """A starting point from ``find_failure``: the first entry to discard, which may be a result.
+
+    ``compensation`` is the entry of the failed compensation that the run resumes, if any.
+    """
 
     entry: int
+    compensation: int = 0
 
 
 Point = str | int | After | Cut
