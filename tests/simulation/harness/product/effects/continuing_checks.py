@@ -172,8 +172,12 @@ def _find_undone(history: History, old: Run, new: Run) -> set[str]:
     Those are the nodes since the start of a compensated block, or all nodes if the call is made
     again from such a block. A send may instead continue by itself, since it has no caller to await.
     """
-    starts = (old.when("began", saga) for saga in _find_compensated(history, old))
-    since = min(starts, default=inf)
+    sagas = _find_compensated(history, old)
+    since = min((old.when("began", saga) for saga in sagas), default=inf)
+    # If the handler caught the saga's error and ran another step, the saga stays compensated.
+    ended = min((old.when("raised", saga) for saga in sagas), default=inf)
+    if any(work.began > ended for work in _find_attempts(history, old)):
+        since = inf
     is_independent = history.calls[old.place].mode in ("send", "attach")
     if not (is_independent and history.record(new).is_rerun):
         for at in history.places.callers[old.place]:
