@@ -13,10 +13,7 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.operations.actions import check_retry, rerun
 from perdure.admin.api.operations.retry_decision import SKIP_REASONS
 from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
-from perdure.admin.api.rerun_safety.failure_points import (
-    FailurePoint,
-    Obstacle,
-)
+from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.rerun_safety.rerun_points import Cut
 from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
@@ -62,9 +59,8 @@ async def continue_tree(
         verdict = replace(verdict, objects=((lock_of(row.spec).hex(), has_used_state),))
     if options.dry_run or (callees and not options.caller_path):  # Otherwise, this has been done.
         await check_retry(context, target, row, options.deployment, start)
-        checked = _add_callees(
-            verdict, await submit(context, callees, replace(inner, dry_run=True))
-        )
+        forecasts = await submit(context, callees, replace(inner, dry_run=True))
+        checked = _check_objects(_add_callees(verdict, forecasts))
         if options.dry_run or checked.skip is not None:
             return checked
         if checked.due:  # The coordinator finishes these compensations, and then asks again.
@@ -99,37 +95,45 @@ def _has_stale_state(context: Context, target: InvocationId, row: Completed) -> 
 def _add_callees(verdict: RetryVerdict, callees: list[RetryVerdict]) -> RetryVerdict:
     """Returns a caller's verdict, given those of its callees."""
     due = [*verdict.due, *(cleanup for each in callees for cleanup in each.due)]
-    objects = (
-        *verdict.objects,
-        *(use for each in callees if not each.skip for use in each.objects),
-    )
-    # If a callee is skipped at the last moment, the report still counts those that have started.
-    started = (each for each in callees if each.run_id)
-    verdict = replace(
-        verdict, callee_ids=tuple(id for each in started for id in (each.id, *each.callee_ids))
-    )
-    blocked = [each for each in callees if each.error or each.skip not in _ATTACHABLE]
-    for each in blocked:
-        if each.skip == "callee_skipped":  # The innermost call has the reason.
-            return replace(verdict, skip=each.skip, refusal=each.refusal, warnings=())
-        if each.error or each.skip != "compensating":
-            reason = each.explain(SKIP_REASONS[each.skip]) if each.skip else each.error
-            refusal = reason.replace(each.id, "it")  # so that a report can group them
-            return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())
-    if blocked:
+    if blocked := [each for each in callees if each.error or each.skip not in _ATTACHABLE]:
+        # If a callee is skipped at the last moment, the report counts those that have started.
+        verdict = replace(verdict, callee_ids=_list_ids(c for c in callees if c.run_id))
+        if refusal := next(filter(None, map(_explain_skip, blocked)), ""):
+            return _refuse(verdict, refusal)
         return replace(verdict, skip="compensating", due=due, warnings=())
-    calls = Counter(lock for lock, _ in objects)
-    if not verdict.callee_ids and any(
-        has_used_state and calls[lock] > 1 for lock, has_used_state in objects
-    ):
-        refusal = "it used the state of an object that another of the failed calls may change"
-        return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())
     continued = [each for each in callees if each.skip is None]
     warnings = (*verdict.warnings, *(code for each in continued for code in each.warnings))
     return replace(
         verdict,
         due=due,
-        objects=objects,
         warnings=(*dict.fromkeys(warnings),),
-        callee_ids=tuple(id for each in continued for id in (each.id, *each.callee_ids)),
+        callee_ids=_list_ids(continued),
+        objects=(*verdict.objects, *(use for each in continued for use in each.objects)),
     )
+
+
+def _list_ids(callees: Iterable[RetryVerdict]) -> tuple[str, ...]:
+    return tuple(id for each in callees for id in (each.id, *each.callee_ids))
+
+
+def _explain_skip(callee: RetryVerdict) -> str:
+    """Returns why a callee can't continue, or nothing if it only has to compensate first."""
+    if callee.skip == "callee_skipped":  # The innermost call has the reason.
+        return callee.refusal
+    if callee.skip == "compensating" and not callee.error:
+        return ""
+    reason = callee.explain(SKIP_REASONS[callee.skip]) if callee.skip else callee.error
+    return reason.replace(callee.id, "it")  # so that a report can group them
+
+
+def _check_objects(verdict: RetryVerdict) -> RetryVerdict:
+    """Skips a tree in which one call could make another's state stale after the tree has begun."""
+    calls = Counter(lock for lock, _ in verdict.objects)
+    if verdict.skip or not any(used and calls[lock] > 1 for lock, used in verdict.objects):
+        return verdict
+    refusal = "it used the state of an object that another of the failed calls may change"
+    return _refuse(replace(verdict, callee_ids=()), refusal)
+
+
+def _refuse(verdict: RetryVerdict, refusal: str) -> RetryVerdict:
+    return replace(verdict, skip="callee_skipped", refusal=refusal, warnings=())

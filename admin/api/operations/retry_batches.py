@@ -6,6 +6,7 @@ node that ran the first batch. Like a job's ID, its cursor contains a partition 
 leads, so that other nodes can forward later batches.
 """
 
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -121,59 +122,37 @@ class RetryPreview(BatchRetries):
     selected: list[str] = msgspec.field(default_factory=list)
 
 
-@ROUTES.add(
+_add_route = partial(
+    ROUTES.add,
     "POST",
-    _PATH,
     permission=Permission.ACT,
     is_filtered=True,
     body=RetryBatch,
-    returns=BatchRetries,
     errors=(400, 404, 415, 422, 501, 503),
 )
+
+
+@_add_route(_PATH, returns=BatchRetries)
 async def batch_retry_invocations(context: Context, request: Request) -> Response:
     """Apply retry to up to 1000 invocations. Each succeeds or fails independently."""
     return await _retry(context, request, dry_run=False)
 
 
 # This is a route rather than an option, which an older node would ignore and start the retries.
-@ROUTES.add(
-    "POST",
-    _PATH + _PREVIEW,
-    permission=Permission.ACT,
-    is_filtered=True,
-    body=RetryBatch,
-    returns=RetryPreview,
-    errors=(400, 404, 415, 422, 501, 503),
-)
+@_add_route(_PATH + _PREVIEW, returns=RetryPreview)
 async def preview_batch_retry(context: Context, request: Request) -> Response:
     """Report which invocations a batch retry would retry or skip, without changing any."""
     return await _retry(context, request, dry_run=True)
 
 
 # These are routes too, because an older node would ignore an option and start the invocations over.
-@ROUTES.add(
-    "POST",
-    _CONTINUE_PATH,
-    permission=Permission.ACT,
-    is_filtered=True,
-    body=RetryBatch,
-    returns=BatchRetries,
-    errors=(400, 404, 415, 422, 501, 503),
-)
+@_add_route(_CONTINUE_PATH, returns=BatchRetries)
 async def batch_continue_invocations(context: Context, request: Request) -> Response:
     """Continue up to 1000 invocations from their failure. Each succeeds or fails independently."""
     return await _retry(context, request, dry_run=False, from_failure=True)
 
 
-@ROUTES.add(
-    "POST",
-    _CONTINUE_PATH + _PREVIEW,
-    permission=Permission.ACT,
-    is_filtered=True,
-    body=RetryBatch,
-    returns=RetryPreview,
-    errors=(400, 404, 415, 422, 501, 503),
-)
+@_add_route(_CONTINUE_PATH + _PREVIEW, returns=RetryPreview)
 async def preview_batch_continue(context: Context, request: Request) -> Response:
     """Report which invocations would continue from their failure, without changing any."""
     return await _retry(context, request, dry_run=True, from_failure=True)
