@@ -202,6 +202,19 @@ async def refund_and_notify() -> None:
     await do("notify")
 
 
+async def nested_sagas() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "release")
+        await compensated()
+
+
+async def two_compensations() -> None:
+    async with Saga(continue_on_error=True) as saga:
+        saga.undo(do, "release")
+        saga.undo(do, "refund")
+        await plain()
+
+
 async def one_object_twice() -> None:
     await asyncio.gather(Account("a").audit(), Account("a").audit(), return_exceptions=True)
     raise TerminalError("an item failed")
@@ -541,6 +554,29 @@ def test_failed_compensation_handler_keeps_its_completed_steps(durable, early_at
     assert needing_review(report) == set()
     assert done == ["charge", "refund", "notify", "charge", "mail"]
     assert len({*keys["notify"]}) == 1
+
+
+@pytest.mark.warns("compensation do failed")
+def test_several_failed_compensations_are_left_to_the_operator(durable):
+    outages.update(("refund", "release"))
+    run = fail(durable, order, "two_compensations")
+    outages.clear()
+    (skip,) = durable.client.list(status="failed").retry(from_failure=True).skips
+    assert (skip.code, done) == ("compensation_failed", ["charge"])
+    assert "rerun --from-step" in skip.reason
+    run.rerun(from_step="do#3")
+    durable.advance(seconds=5)
+    assert recover(durable).done == 1
+    assert done == ["charge", "refund", "release", "charge", "mail"]
+
+
+@pytest.mark.warns("compensation do failed")
+def test_inner_compensation_is_not_resumed_after_an_outer_one(durable):
+    outages.update(("refund", "release"))
+    fail(durable, order, "nested_sagas")
+    outages.clear()
+    report = durable.client.list(status="failed").retry(from_failure=True)
+    assert (needing_review(report), done) == ({"compensation_failed"}, ["quote", "charge"])
 
 
 @pytest.mark.warns("compensation do failed")

@@ -18,10 +18,7 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.operations.actions import LATEST, check_retry, choose, rerun
 from perdure.admin.api.operations.continuing import continue_tree, find_point
-from perdure.admin.api.operations.retry_decision import (
-    Facts,
-    decide,
-)
+from perdure.admin.api.operations.retry_decision import Facts, decide
 from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
 from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
 from perdure.admin.api.operations.retry_order import has_newer_success
@@ -29,6 +26,7 @@ from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
     SagaState,
     is_cleanup_run,
+    read_operations,
     read_saga,
 )
 from perdure.admin.api.rerun_safety.descendants import Survey, read_work, survey
@@ -42,8 +40,9 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
     has_newer_rerun,
 )
+from perdure.admin.api.rerun_safety.rerun_points import find_cut
 from perdure.admin.api.rerun_safety.unreported_sagas import may_hide_saga
-from perdure.core.errors import NotFound, PerdureError
+from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.commands.apply_version import SAGA_HANDLERS
@@ -67,6 +66,10 @@ from perdure.node.access.permissions import Permission
 from perdure.proto import service_pb2 as pb
 
 _PATH = "/internal/retries"
+_SEVERAL_COMPENSATIONS = (
+    "several compensations have failed, and only the first would keep its idempotency key. If "
+    "none took effect, use `perdure invocations rerun --from-step` with the first"
+)
 ROUTES = Routes("invocations")
 
 
@@ -260,6 +263,11 @@ async def _resume(
     saga = read_saga(store, target, row)
     is_safe = saga.state == "resumable"
     if is_safe and options.from_failure:  # The compensation itself must not start over either.
+        journal = [entry for _, entry in store.journal.scan(target)]
+        find_cut(journal, saga.entry)  # refuses a block that an outer saga has compensated
+        if any(each.entry > saga.entry for each in read_operations(journal)):
+            # A key depends on a step's position, which changes once the first one succeeds.
+            raise Unprocessable(_SEVERAL_COMPENSATIONS)
         point = FailurePoint(saga.entry + 1, (*filter(None, [saga.call]),), False, saga.entry)
         options = replace(options, resumes=False)
         return await continue_tree(context, target, row, point, verdict, options, submit)

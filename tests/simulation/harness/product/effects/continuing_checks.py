@@ -38,6 +38,27 @@ def continuing_keeps_keys(history: History) -> Verdicts:
         for first in _find_last_attempts(history, old):
             for second in _find_attempts(history, new, first.place)[:1]:
                 yield (second.key != first.key) == (first.place in undone), (first, second)
+    yield from _check_refund_keys(history)
+
+
+def _check_refund_keys(history: History) -> Verdicts:
+    """A refund that has failed runs again with the same key, in case it took effect."""
+    series = defaultdict[str, list[Work]](list)
+    for work in history.world.work:
+        series[work.place].append(work)
+    retries = history.requests("retry")
+    for place, attempts in series.items():
+        restarts = history.requests(
+            *RERUNS, at=history.places.lineage(history.sites[place].handler)
+        )
+        restarts += (each for each in retries if not each.from_failure)
+        restarted_at = min((each.sent for each in restarts), default=inf)
+        for first, second in pairwise(attempts):
+            is_repeat = first.action == second.action == "refund" and first.outcome != "done"
+            if not is_repeat or second.began > restarted_at:
+                continue
+            if any(first.ended < each.sent < second.began for each in retries):
+                yield first.key == second.key, (first, second)
 
 
 def continuing_repeats_the_failure(history: History) -> Verdicts:

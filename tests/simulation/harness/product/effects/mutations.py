@@ -42,6 +42,7 @@ from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 
 _sleep, _send, _decide = commands.sleep, commands.send, retries.decide
+_resume = retries._resume
 _encode_ending = RunState.encode_ending
 _lookup = attempts.notification_lookup
 
@@ -50,6 +51,11 @@ def _consume_all_signals(
     self: RunState, awakeable: int, _: object, cancels: int, digest: bytes
 ) -> bytes:
     return _encode_ending(self, awakeable, {"news": 99}, cancels, digest)
+
+
+async def _resume_with_new_keys(*arguments: Any) -> Any:
+    *others, options = arguments
+    return await _resume(*others, replace(options, from_failure=False))
 
 
 def _oldest_first(self: Any) -> Iterator[Callable[[], Any]]:
@@ -307,6 +313,12 @@ _CONTINUING = [
         "a continued step keeps its idempotency key",
         patch.object(run_identity, "StepOrigin", return_value=None),
         _continuing(t.Call(2, (t.Book(3), _BUG))),
+    ),
+    Mutation(
+        "continuing-keeps-keys",
+        "a continued compensation keeps its idempotency key",
+        patch.object(retries, "_resume", _resume_with_new_keys),
+        _continuing(t.Saga(2, (t.Book(3, refund=t.Step(failure="broken")), _BUG))),
     ),
     Mutation(
         "continuing-repeats-the-failure",
