@@ -123,8 +123,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin_lsn: int = 0
     # Set if the run continues from a failure, so that its steps keep their identity.
     step_origin: StepOrigin | None = None
-    # True if the run was continued for the handler that called the original.
-    serves_caller: bool = False
+    # True if the run stands in for the original even though it may have retained no commands.
+    keeps_callers: bool = False
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):

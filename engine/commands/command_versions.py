@@ -115,7 +115,9 @@ def needed_version(command: Command) -> int:
         return version
     if isinstance(command, Invoke) and command.coalescing is not None:
         return COALESCING
-    if isinstance(command, Rerun) and (command.continues or command.serves_caller):
+    if isinstance(command, Rerun) and (
+        command.continues or command.serves_caller or command.keeps_callers
+    ):
         return CONTINUED_FAILURES
     if isinstance(command, Rerun) and command.keeps_cancellation:
         return RERUNS_KEEP_CANCELLATION

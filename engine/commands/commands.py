@@ -338,6 +338,8 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     # True if the rerun belongs to the handler that attaches to it, rather than to the operator.
     # Requires apply version 11.
     serves_caller: bool = False
+    # True if the original's call or send still refers to this run. Requires apply version 11.
+    keeps_callers: bool = False
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):

@@ -76,7 +76,7 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
         origin = rerun.run.step_origin or StepOrigin(format_invocation_id(rerun.id), rerun.run.seed)
     rerun.run = next_run(rerun.context, rerun.new_id, rerun.run, rerun.last_command)
     rerun.set_run(declared_input=rerun.command.declared_input, step_origin=origin)
-    rerun.set_run(serves_caller=rerun.command.serves_caller)
+    rerun.set_run(keeps_callers=rerun.command.keeps_callers)
     rerun.set_spec(random_seed=first_seed(rerun.run))
 
 

@@ -220,6 +220,10 @@ async def one_object_twice() -> None:
     raise TerminalError("an item failed")
 
 
+async def send_of_saga() -> None:
+    await order.send("call_in_saga").result()
+
+
 async def call_of_saga() -> None:
     await order("call_in_saga")
 
@@ -477,8 +481,9 @@ def test_failed_send_in_a_compensated_block_is_left_to_its_caller(durable):
     assert sorted(done) == ["charge", "mail", "refund"]
 
 
-def test_callee_that_kept_no_command_is_still_left_to_its_caller(durable):
-    fail(durable, order, "call_of_saga")
+@pytest.mark.parametrize("way", ["call_of_saga", "send_of_saga"])
+def test_callee_that_kept_no_command_is_still_left_to_its_caller(durable, way):
+    fail(durable, order, way)
     continue_failed(durable)
     outages.clear()
     assert durable.client.list(status="failed").retry().done == 1

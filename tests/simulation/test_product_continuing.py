@@ -75,8 +75,9 @@ def test_a_step_that_began_before_a_compensated_saga_gets_no_new_key() -> None:
 @pytest.mark.parametrize(
     "body", [(t.Raise(3),), (t.Saga(3, (t.Book(4), t.Raise(5))),)], ids=["no step", "saga"]
 )
-def test_a_call_that_continued_from_its_start_is_still_left_to_its_caller(body, target) -> None:
-    report = play(t.Call(2, body, target))
+@pytest.mark.parametrize("mode", ["await", "attach"])
+def test_a_call_that_continued_from_its_start_is_left_to_its_caller(body, target, mode) -> None:
+    report = play(t.Call(2, body, target, mode))
     runs = Counter(run.place for run in report.ledger.runs.values())
     assert runs["1.2"] == runs["1"]
 

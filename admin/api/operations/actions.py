@@ -336,7 +336,7 @@ async def rerun(
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
     if from_failure:
         is_called = find_original(context.gateway.store(key), target, row)[1].spec.sink is not None
-        command = msgspec.structs.replace(command, serves_caller=is_called)
+        command = msgspec.structs.replace(command, serves_caller=is_called, keeps_callers=True)
         await check_killed_sends(context, command.id, command.cut)
     if is_retry:  # A bulk retry has already finished the compensations.
         await check_undone_calls(context, command.id, command.cut)

@@ -167,7 +167,7 @@ def find_original(
 def _keeps_callers(rerun: Invocation | None) -> bool:
     """Returns whether a rerun still serves its original's callers, unlike one that starts over."""
     run = rerun.spec.run if rerun is not None else None
-    return run is not None and (run.serves_caller or kept_commands(rerun) > 0)
+    return run is not None and (run.keeps_callers or kept_commands(rerun) > 0)
 
 
 def has_newer_rerun(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
