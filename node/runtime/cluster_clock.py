@@ -1,4 +1,4 @@
-"""A skew-tolerant wall clock for a cluster node's partitions and ingress."""
+"""A skew-tolerant wall clock for a cluster node's partitions, ingress and backup."""
 
 from perdure.core.clock import Clock
 

@@ -89,6 +89,8 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     # None if no snapshot destination is configured.
     snapshot_writer: SnapshotWriter | None = None
     backup_settings: BackupSettings | None = None
+    # The clock to correct, if the snapshot writer already uses one.
+    clock: ClusterClock | None = None
     # Called with the node registers whenever they change.
     on_nodes: Callable[[Nodes], None] = lambda _nodes: None
 
@@ -103,7 +105,7 @@ class ClusterRuntime(Runtime):
         options: RuntimeOptions,
         cluster: ClusterPorts,
     ) -> None:
-        clock = ClusterClock(ports.clock)
+        clock = cluster.clock or ClusterClock(ports.clock)
         super().__init__(identity, msgspec.structs.replace(ports, clock=clock), options)
         self.clock: ClusterClock = clock
         self._machine_clock = ports.clock

@@ -39,6 +39,7 @@ from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
+from perdure.node.runtime.cluster_clock import ClusterClock
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.modes import as_cluster
@@ -253,7 +254,9 @@ class NodeSnapshots:
         self.origin = origin
         self._is_copy = is_copy
         self._config = config
-        self._context = context
+        # A cluster's runtime corrects this clock. On a single node, it stays the machine's.
+        self._clock = ClusterClock(context.clock)
+        self._context = replace(context, clock=self._clock)
         self._copies_folder = context.folder / COPIES_FOLDER
         self._transfer_threads = PoolExecutor("snapshots", SNAPSHOT_TRANSFERS_MAX + 1)
         self._copy_thread = PoolExecutor("copies", 1)
@@ -294,6 +297,7 @@ class NodeSnapshots:
             snapshot_source=self._make_source(),
             snapshot_writer=self._writer,
             backup_settings=self._settings,
+            clock=self._clock,
         )
 
     async def begin_run(self, runtime: SingleNodeRuntime, registers: Registers) -> None:
