@@ -42,7 +42,7 @@ _NS_PER_MS = 1e6
 
 
 class _Turn(NamedTuple):
-    """CPU time of each node's main process and of all workers, and the connections opened."""
+    """CPU time of each node's main process and of all workers, and the connections left open."""
 
     cpu_ms: list[float]
     workers_ms: float
@@ -145,9 +145,9 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
             at_least=None if has_key else _CAPACITY_MIN.get(size),
             note=f"{median(plain):.2f} without the correction for shared cores",
         )
-    rate = sum(turn.connections for turn in taken) / sum(turn.seconds for turn in taken)
-    note = f"by turn: {' '.join(str(turn.connections) for turn in taken)}"
-    yield Row(f"{title}: new connections per second", rate, 0, note=note)
+    gained = taken[-1].connections - idle.connections
+    note = f"idle, then by turn: {' '.join(str(turn.connections) for turn in (idle, *taken))}"
+    yield Row(f"{title}: established connections gained under load", gained, 0, note=note)
     yield Row(f"{title}: nodes that forwarded a call without a key", moved, 0)
     percent = max(idle.cpu_ms) / idle.seconds / 10
     yield Row(f"{title}: idle CPU of the busiest node, % of a core", percent)
@@ -190,7 +190,7 @@ def _take_turn(
         for address in cluster.site.addresses.values()
     ]
     before, workers_ms = _cpu_ms(cluster), _workers_ms(cluster)
-    opened, began = _count_connections(), time.monotonic()
+    began = time.monotonic()
     for outcome in drive_together(loads):
         if outcome.failures:
             raise BenchFailed(f"{outcome.failures} requests failed: {outcome.statuses}")
@@ -200,7 +200,7 @@ def _take_turn(
         _workers_ms(cluster) - workers_ms,
         calls_per_node * len(loads),
         time.monotonic() - began,
-        _count_connections() - opened - len(loads),
+        _count_connections(),
     )
 
 
@@ -209,7 +209,7 @@ def _rest(cluster: Perdure) -> _Turn:
     before, workers_ms = _cpu_ms(cluster), _workers_ms(cluster)
     time.sleep(_IDLE_SECONDS)
     used = _cpu_ms_since(cluster, before)
-    return _Turn(used, _workers_ms(cluster) - workers_ms, 0, _IDLE_SECONDS, 0)
+    return _Turn(used, _workers_ms(cluster) - workers_ms, 0, _IDLE_SECONDS, _count_connections())
 
 
 def _cpu_ms(cluster: Perdure) -> list[float]:
@@ -226,10 +226,14 @@ def _cpu_ms_since(cluster: Perdure, before: list[float]) -> list[float]:
 
 
 def _count_connections() -> int:
-    """Returns the number of TCP connections that were opened in this network namespace."""
+    """Returns the number of established TCP connections in this network namespace.
+
+    The number opened would show no leak, because a busy node drops the connections that it relays
+    for workers, which then reconnect.
+    """
     lines = Path("/proc/net/snmp").read_text().splitlines()
     names, values = (line.split() for line in lines if line.startswith("Tcp:"))
-    return int(values[names.index("ActiveOpens")])
+    return int(values[names.index("CurrEstab")]) // 2  # Both ends are here.
 
 
 def _kind(has_key: bool) -> str:
