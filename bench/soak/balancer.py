@@ -1,68 +1,82 @@
-"""A TCP load balancer for real clients, which works like a Kubernetes Service."""
+"""One address for all nodes, which works like a Kubernetes Service.
+
+As with kube-proxy, the kernel translates the address and nothing relays the connection. So a client
+talks to the node's own TCP stack, and nobody closes a connection to a machine that has gone.
+"""
 
 import asyncio
-import random
-from collections import Counter
-from contextlib import closing, suppress
+import subprocess
+from collections.abc import Sequence
 
-from tests.system.namespaces.switch import pipe
+from tests.system.chaos.cluster_view import INGRESS
+from tests.system.namespaces.machine import Container
+from tests.system.namespaces.switch import GATEWAY_ADDRESS
 from tests.system.process.calls import NoResponse, request
 from tests.system.process.driver import pause
 
 from bench.soak.timeline import Timeline
 
+TOOLS = ("nft", "ss")
+# Nothing listens here, so connections are refused while no node is ready.
+URL = f"http://{GATEWAY_ADDRESS}:{INGRESS}"
 _CHECK_SECONDS = 3.0  # both the interval and the timeout
 
 
-class TcpBalancer:
-    """Forwards each connection to a ready node, where it stays even if the node becomes unready."""
+class Balancer:
+    """Sends each connection to a ready node, where it stays even if the node becomes unready.
 
-    def __init__(self, names: dict[int, str], timeline: Timeline) -> None:
-        self._names = names  # of the nodes, by port
+    It must be created in the gateway's network namespace, and works only for clients there.
+    """
+
+    def __init__(self, nodes: Sequence[Container], timeline: Timeline) -> None:
+        self._nodes = nodes
         self._timeline = timeline
-        self.connections = Counter[int]()
-        """The number of connections that clients haven't closed yet, by the node's port."""
-        self._is_ready = dict.fromkeys(names, True)
-        self._tasks = set[asyncio.Task[None]]()  # The event loop has only weak references.
+        self._unready = set[str]()
+        self._route()
 
     def are_all_ready(self) -> bool:
-        return all(self._is_ready.values())
+        return not self._unready
 
     async def check_readiness(self, done: asyncio.Event) -> None:
-        await asyncio.gather(*(self._follow(port, done) for port in self._is_ready))
+        await asyncio.gather(*(self._follow(node, done) for node in self._nodes))
 
-    async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._tasks.add(task := asyncio.current_task())
-        task.add_done_callback(self._tasks.discard)
-        # asyncio would log the cancellation at the end of the run as an error.
-        with closing(writer), suppress(OSError, asyncio.CancelledError):
-            is_alone = len(self._is_ready) == 1  # Clients would connect to such a node directly.
-            if ports := [port for port, is_ready in self._is_ready.items() if is_ready or is_alone]:
-                port = random.choice(ports)
-                node_reader, node_writer = await asyncio.open_connection("127.0.0.1", port)
-                with closing(node_writer):
-                    requests = self._forward_requests(port, reader, node_writer)
-                    await asyncio.gather(requests, pipe(node_reader, writer))
-
-    async def _forward_requests(
-        self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        self.connections[port] += 1
-        try:
-            await pipe(reader, writer)
-        finally:
-            self.connections[port] -= 1
-
-    async def _follow(self, port: int, done: asyncio.Event) -> None:
+    async def _follow(self, node: Container, done: asyncio.Event) -> None:
         while not done.is_set():
             try:
                 async with asyncio.timeout(_CHECK_SECONDS):
-                    response = await request(port, "GET", "/ready")
+                    response = await request(node.ports[INGRESS], "GET", "/ready")
                 problem = "" if response.status == 200 else repr(response.body)
             except (NoResponse, TimeoutError) as error:
                 problem = repr(error)
-            if self._is_ready[port] != (is_ready := not problem):
-                self._is_ready[port] = is_ready
-                state = "ready" if is_ready else f"not ready: {problem}"
-                self._timeline.note(f"{self._names[port]} is {state}", is_printed=False)
+            if (node.name in self._unready) != bool(problem):
+                self._unready ^= {node.name}
+                self._route()
+                state = f"not ready: {problem}" if problem else "ready"
+                self._timeline.note(f"{node.name} is {state}", is_printed=False)
             await pause(done, _CHECK_SECONDS)
+
+    def _route(self) -> None:
+        is_alone = len(self._nodes) == 1  # Clients would connect to such a node directly.
+        ready = [node for node in self._nodes if is_alone or node.name not in self._unready]
+        script = [
+            "add table ip service",
+            "add chain ip service output { type nat hook output priority -100; }",
+            "flush chain ip service output",
+            # Without any rule that needs them, the kernel would forget the open connections.
+            "add rule ip service output ct state new counter",
+        ]
+        if ready:
+            choices = ", ".join(f"{number} : {node.address}" for number, node in enumerate(ready))
+            script.append(
+                f"add rule ip service output ip daddr {GATEWAY_ADDRESS} tcp dport {INGRESS} "
+                f"dnat to numgen random mod {len(ready)} map {{ {choices} }}"
+            )
+        subprocess.run(["nft", "--file", "-"], input="\n".join(script), text=True, check=True)
+
+
+def count_client_connections(node: Container) -> int:
+    """Returns how many connections to a node's ingress its clients haven't closed yet."""
+    sockets = ["state", "established", "sport", f":{INGRESS}", "dst", GATEWAY_ADDRESS]
+    command = ["nsenter", f"--net={node.network}", "ss", "--no-header", "--tcp", "--numeric"]
+    listed = subprocess.run([*command, *sockets], capture_output=True, check=True)
+    return len(listed.stdout.splitlines())

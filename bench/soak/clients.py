@@ -17,10 +17,10 @@ from bench.soak.timeline import Timeline
 from perdure import Cancelled, Client, Started, SyncClient, TerminalError, Unreachable
 
 CLIENT_ERROR = "client error"
+HUNG_SECONDS = 120.0
 _ACCOUNTS = 101  # a prime, so that each account gets every kind of order from every client
 _ASYNC_CLIENTS_MIN = 6
 _THREADS = 128  # for the synchronous calls that pile up during a fault
-_HUNG_SECONDS = 120.0
 _READ_SECONDS = 10.0
 _CAPACITY_CALLERS = 64
 _CAPACITY_SECONDS = 30.0
@@ -107,7 +107,7 @@ class Load:
         account = self._accounts[turn % _ACCOUNTS]
         name = f"{('async', 'sync', 'sent', 'other')[kind]}-{turn}"
         with self._timeline.recording(CLIENT_ERROR, name):
-            async with asyncio.timeout(_HUNG_SECONDS):
+            async with asyncio.timeout(HUNG_SECONDS):
                 if kind < 2:
                     call = self._sync_calls[turn % len(self._sync_calls)] if kind else client.call
                     started = time.monotonic()
@@ -166,7 +166,7 @@ async def _expect_failure(client: Client, handler: Callable[..., object], *args:
 
 async def _miss_deadline(client: Client) -> None:
     try:
-        await client.using(deadline=1).call(soak_app.work, _HUNG_SECONDS)
+        await client.using(deadline=1).call(soak_app.work, HUNG_SECONDS)
     except Cancelled:
         return
     raise BenchFailed("a handler has outlived its deadline")

@@ -7,9 +7,10 @@ import signal
 from collections import Counter
 from contextlib import suppress
 
-from tests.system.chaos.faults import CUT_SECONDS, FAULTS, FaultContext
+from tests.system.chaos.faults import CUT_SECONDS, FAULTS, FaultContext, rejoin_and_replace
 from tests.system.process.driver import pause
 
+from bench.soak.clients import HUNG_SECONDS
 from bench.soak.nodes import SoakCluster
 from bench.soak.usage import group_processes
 
@@ -18,7 +19,7 @@ _CALM_SECONDS = 30.0
 _SHORT_FREEZE_SECONDS = 10.0
 _FAULT_SECONDS_MAX = 600.0  # including the recovery
 # These faults spare the first node, because a restart would hide its leaks.
-_RESTARTING = ("kill", "restart", "wiped-disk")
+_RESTARTING = ("kill", "restart", "wiped-disk", "vanish")
 _DISRUPTING = ("partition", "one-way", "broken-link", "flapping-link", "freeze", "kill-workers")
 _CLUSTER_WIDE = ("loss", "delay", "store-outage", "deploy", "deploy")
 _SINGLE_NODE = ("short-freeze", "kill-workers", "loss", "store-outage", "deploy")
@@ -28,6 +29,7 @@ async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[st
     """Injects faults until ``done`` is set, and returns how often each was injected."""
     faults = FAULTS | {
         "restart": lambda _: cluster.restart(cluster.victim),
+        "vanish": _vanish,
         "short-freeze": _freeze_briefly,
         "kill-workers": _kill_workers,
         "store-outage": _cut_store,
@@ -49,6 +51,18 @@ async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[st
                 await cluster.wait_healed()
         await pause(done, _CALM_SECONDS)
     return injected
+
+
+async def _vanish(context: FaultContext) -> None:
+    """Destroys a machine without closing its connections, and later replaces it."""
+    node = context.run.victim
+    context.machine.isolate(node.name, also_gateway=True)
+    node.kill()
+    # The replacement has the same address, so it would reset the connection of a hung call.
+    await context.wait(HUNG_SECONDS + _CALM_SECONDS)
+    node.disk.wipe()
+    context.machine.network.heal()
+    await rejoin_and_replace(context, node)
 
 
 async def _freeze_briefly(context: FaultContext) -> None:

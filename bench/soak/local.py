@@ -10,7 +10,6 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.polling import until
-from tests.system.chaos.cluster_view import INGRESS
 from tests.system.namespaces.machine import (
     NamespaceError,
     check_requirements,
@@ -18,7 +17,7 @@ from tests.system.namespaces.machine import (
 )
 
 from bench.soak.audit import check_ledger
-from bench.soak.balancer import TcpBalancer
+from bench.soak.balancer import TOOLS, URL, Balancer
 from bench.soak.clients import Load, open_load
 from bench.soak.faults import inject_faults
 from bench.soak.growth import JUDGED_MINUTES_MIN, MARGINS, find_growth, format_thirds
@@ -33,7 +32,7 @@ _CLUSTER_COLUMNS = ("node-1 metadata MB", "node-1 metadata fds", "log records")
 def soak(node_count: int, minutes: float, rate: float | None, seed: int) -> int:
     """Runs the soak, prints the report, and returns the exit code. The run's files are kept."""
     try:
-        check_requirements()
+        check_requirements(*TOOLS)
         enter_mount_namespace()
     except NamespaceError as error:
         print(f"{error}. To soak a server that you have started, use --url", file=sys.stderr)
@@ -43,6 +42,7 @@ def soak(node_count: int, minutes: float, rate: float | None, seed: int) -> int:
     timeline.note(f"seed {seed}, files in {timeline.folder}")
     cluster = SoakCluster(node_count, seed, timeline)
     with closing(cluster.machine):
+        cluster.machine.network.enter_gateway()
         asyncio.run(_run(cluster, minutes, rate))
     timeline.note(f"FAILED: {_list_counts(timeline.failures)}" if timeline.failures else "PASSED")
     return int(bool(timeline.failures))
@@ -53,10 +53,8 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
     loop.add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # as Ctrl-C does
     await cluster.start()
     timeline, verified = cluster.timeline, asyncio.Event()
-    balancer = TcpBalancer({node.ports[INGRESS]: node.name for node in cluster.nodes}, timeline)
-    listener = await asyncio.start_server(balancer.forward, "127.0.0.1", 0, backlog=4096)
-    url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-    async with listener, asyncio.TaskGroup() as group, open_load([url], timeline) as load:
+    balancer = Balancer(cluster.nodes, timeline)
+    async with asyncio.TaskGroup() as group, open_load([URL], timeline) as load:
         group.create_task(balancer.check_readiness(verified))
         for account in load.accepted:  # The workers don't run as root.
             (cluster.ledger / account).touch()
@@ -67,7 +65,7 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
             await cluster.restart(cluster.nodes[0])
             await cluster.wait_serving()
             await until(balancer.are_all_ready)
-        await _run_with_faults(cluster, load, balancer, minutes, rate)
+        await _run_with_faults(cluster, load, minutes, rate)
         with timeline.recording(VIOLATION, "checking the ledger"):
             await check_ledger(cluster.ledger, load, timeline)
         if len(cluster.nodes) > 1:
@@ -80,14 +78,12 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
         verified.set()
 
 
-async def _run_with_faults(
-    cluster: SoakCluster, load: Load, balancer: TcpBalancer, minutes: float, rate: float
-) -> None:
+async def _run_with_faults(cluster: SoakCluster, load: Load, minutes: float, rate: float) -> None:
     timeline, done = cluster.timeline, asyncio.Event()
     _, injected, samples = await asyncio.gather(
         load.run(minutes, rate, done),
         inject_faults(cluster, done),
-        take_samples(load, timeline, done, Sampler(cluster, balancer).sample),
+        take_samples(load, timeline, done, Sampler(cluster).sample),
     )
     timeline.note(f"injected: {_list_counts(injected)}")
     timeline.note(f"results:\n{format_thirds(samples, load.latencies)}")
@@ -99,7 +95,7 @@ async def _run_with_faults(
         timeline.fail("growth", finding)
 
 
-async def _check_restore(cluster: SoakCluster, load: Load, balancer: TcpBalancer) -> None:
+async def _check_restore(cluster: SoakCluster, load: Load, balancer: Balancer) -> None:
     """Destroys every disk with some orders in flight, restores, and checks the ledger again."""
     held = await load.hold_orders()
     accepted_at = time.monotonic()

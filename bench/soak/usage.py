@@ -14,12 +14,11 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as StoreUnreachable
-from tests.system.chaos.cluster_view import INGRESS
 from tests.system.namespaces.machine import Container, NamespaceError
 from tests.system.process.calls import NoResponse, request
 
 from bench.footprint import MB, disk_mb, read_footprint
-from bench.soak.balancer import TcpBalancer
+from bench.soak.balancer import count_client_connections
 from bench.soak.growth import Sample
 from bench.soak.nodes import METRICS, PARTITIONS, S3, SoakCluster
 from perdure.node.snapshots.snapshot_format import manifest_key
@@ -38,8 +37,7 @@ _METRICS = {
 class Sampler:
     """Takes samples, which leave out whatever a fault has made unreachable."""
 
-    def __init__(self, cluster: SoakCluster, balancer: TcpBalancer) -> None:
-        self._balancer = balancer
+    def __init__(self, cluster: SoakCluster) -> None:
         self._nodes = cluster.nodes
         self._timeline = cluster.timeline
         # The last reading of every process that has ever run, so that restarts lose no CPU time.
@@ -74,7 +72,7 @@ class Sampler:
     async def _add_nodes(self, sample: Sample) -> None:
         pages = await asyncio.gather(*map(_read_metrics, self._nodes))
         first = self._nodes[0]
-        columns = _sample_node(first, pages[0], self._balancer.connections[first.ports[INGRESS]])
+        columns = _sample_node(first, pages[0], count_client_connections(first))
         sample |= {f"{first.name} {name}": value for name, value in columns.items()}
         held = _values("".join(pages), "perdure_cluster_partition_held_records")
         if len(held) == PARTITIONS:  # Otherwise, a leader is changing.

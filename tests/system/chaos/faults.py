@@ -216,7 +216,7 @@ async def wiped_disk(context: FaultContext) -> None:
                 remove(node.disk.path / node.name / path)
         else:
             node.disk.wipe()
-        await _replace(context, node)
+        await rejoin_and_replace(context, node)
 
 
 async def rolled_back_disk(context: FaultContext) -> None:
@@ -260,7 +260,7 @@ async def _replace_outdated(context: FaultContext, node: Container, known: int) 
     await until(read_log, lambda output: "is an outdated copy" in output, timeout=_START_SECONDS)
     node.kill()
     node.disk.wipe()
-    await _replace(context, node)
+    await rejoin_and_replace(context, node)
 
 
 async def _write_until_noticed(context: FaultContext, node: Container, known: int) -> None:
@@ -281,7 +281,7 @@ async def _write_until_noticed(context: FaultContext, node: Container, known: in
     context.run.expect(False, f"{node.name} never finds its disk full: {tail(node)}")
 
 
-async def _replace(context: FaultContext, node: Container) -> None:
+async def rejoin_and_replace(context: FaultContext, node: Container) -> None:
     """Starts a node that has lost its disk, and replaces it after a while."""
     run = context.run
     run.removed.add(node.name)

@@ -28,7 +28,7 @@ from typing import Any
 from tests.support.ports import free_port
 from tests.system.namespaces.compose import SECRETS, Image, Mount, Service
 from tests.system.namespaces.links import Link, both_ways
-from tests.system.namespaces.switch import GATEWAY, NETWORK
+from tests.system.namespaces.switch import GATEWAY, GATEWAY_ADDRESS, NETWORK, enter
 from tools.repository import ROOT
 
 _MODULE = "tests.system.namespaces"
@@ -58,13 +58,14 @@ class NamespaceError(Exception):
     """Containers can't run on this machine, or one of them didn't start."""
 
 
-def check_requirements() -> None:
-    """Checks that containers can run on this machine.
+def check_requirements(*more_tools: str) -> None:
+    """Checks that containers can run on this machine, and that any further commands exist.
 
     Raises:
         NamespaceError: something is missing; the text names it.
     """
-    missing = [f"the command {name}" for name in _TOOLS if shutil.which(name) is None]
+    tools = (*_TOOLS, *more_tools)
+    missing = [f"the command {name}" for name in tools if shutil.which(name) is None]
     if os.geteuid() != 0:
         missing.append("root")
     if not Path("/dev/net/tun").exists():
@@ -118,6 +119,11 @@ class Network:
         )
         up = {"seed": seed, "hosts": dict(addresses), "ports": ports}
         self.namespaces: dict[str, str] = self._send({"up": up})["namespaces"]
+
+    def enter_gateway(self) -> None:
+        """Moves this thread, and the threads and processes that it starts, to the gateway."""
+        with Path(self.namespaces[GATEWAY]).open("rb") as namespace:
+            enter(namespace.fileno())
 
     def cut(self, links: Iterable[Link]) -> None:
         self._send({"cut": list(links)})
@@ -249,11 +255,11 @@ class Container:
         self._begun, begun = os.pipe()
         first_command = [sys.executable, "-m", f"{_MODULE}.inside", str(document), str(begun)]
         guard = ["setpriv", "--pdeathsig", "KILL", "--"]
-        enter = ["nsenter", f"--net={self.network}", "--"]
+        join = ["nsenter", f"--net={self.network}", "--"]
         spaces = ["--mount", "--uts", "--pid", "--fork", "--kill-child=KILL"]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
-                [*guard, *enter, "unshare", *spaces, "--", *first_command],
+                [*guard, *join, "unshare", *spaces, "--", *first_command],
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -357,9 +363,9 @@ class Container:
         if not self.service.health:
             return True
         pid = self.first_process()
-        enter = ["nsenter", "--target", str(pid), "--mount", "--net", "--pid", "--root", "--"]
+        join = ["nsenter", "--target", str(pid), "--mount", "--net", "--pid", "--root", "--"]
         result = subprocess.run(
-            [*enter, *self.service.health],
+            [*join, *self.service.health],
             env=self._environment(),
             capture_output=True,
             check=False,
@@ -440,7 +446,7 @@ class Machine:
             for name, service in services.items()
         }
         forwards = [[at, name, to] for name, each in ports.items() for to, at in each.items()]
-        self.network = Network({**addresses, GATEWAY: f"{NETWORK}.1"}, forwards, seed)
+        self.network = Network({**addresses, GATEWAY: GATEWAY_ADDRESS}, forwards, seed)
         hosts = [f"{address} {name}" for name, address in addresses.items()]
         (folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *hosts, ""]))
         self.containers: dict[str, Container] = {}

@@ -4,7 +4,7 @@ The process creates a namespace for each host, with a TAP device as its ``eth0``
 between the devices, and drops or delays them as ``links.py`` decides. So faults need no kernel
 module, and the network disappears with the process. Published ports work as with a container
 engine: the process listens on 127.0.0.1, and connects to the host from a namespace called
-``gateway``.
+``gateway``. The same ports are open in that namespace, for clients that have entered it.
 
 Commands are JSON documents on standard input, one per line. Each gets a response of one line. The
 first command creates the network:
@@ -33,6 +33,7 @@ from tests.system.namespaces.links import Link, Links
 
 GATEWAY = "gateway"
 NETWORK = "10.83.0"
+GATEWAY_ADDRESS = f"{NETWORK}.1"
 _PREFIX_BITS = 24
 _CLONE_NEWNET = 0x4000_0000
 _TUNSETIFF = 0x4004_54CA
@@ -217,6 +218,9 @@ async def start_switch(document: dict[str, Any]) -> Switch:
     for port, name, target in document["ports"]:
         forwarder = Forwarder(switch, switch.hosts[name].address, target)
         await asyncio.start_server(forwarder.serve, "127.0.0.1", port)
+        listener = switch.connection()
+        listener.bind(("127.0.0.1", port))
+        await asyncio.start_server(forwarder.serve, sock=listener)
     return switch
 
 
