@@ -34,8 +34,9 @@ from perdure.core.errors import (
     MembershipRefused,
     MetadataConflict,
     PerdureError,
+    ResponseLost,
 )
-from perdure.core.limits import REGISTER_EDIT_ROUNDS_MAX
+from perdure.core.limits import FABRIC_CONNECT_MS, REGISTER_EDIT_ROUNDS_MAX
 from perdure.core.structured_logging import logger
 from perdure.storage.data_directory import (
     DIRECTORY_FORMAT_VERSION,
@@ -54,7 +55,8 @@ JOIN_PAUSE_MS = 20
 
 PARTITIONS_PREFIX = "p/"
 
-_PROBE_S = 2.0
+# A probe outlasts both the handshake of a distant node and a session that has gone silent.
+_PROBE_S = FABRIC_CONNECT_MS / 1000 + 2
 
 IsRunning = Callable[[NodeId, NodeMeta], Awaitable[bool]]
 """Probes a node's address, and returns whether the process registered for that node answers."""
@@ -62,6 +64,20 @@ IsRunning = Callable[[NodeId, NodeMeta], Awaitable[bool]]
 
 class Identify(Request[Peer], frozen=True, tag=0x0205):
     """Requests a node's identity. Processes that haven't joined the cluster may send it too."""
+
+
+async def identify(transport: Transport, address: str) -> Peer:
+    """Returns the identity of the process at ``address``.
+
+    Raises:
+        Unreachable: No process accepts a connection.
+        ResponseLost: A process accepts connections, but doesn't respond.
+        PerdureError: The process rejects this one.
+    """
+    try:
+        return await transport.request_at(address, Identify(), _PROBE_S)
+    except ResponseLost:  # The request may have used a session that had already broken.
+        return await transport.request_at(address, Identify(), _PROBE_S)
 
 
 def make_running_check(transport: Transport) -> IsRunning:
@@ -73,7 +89,7 @@ def make_running_check(transport: Transport) -> IsRunning:
 
     async def is_running(node: NodeId, known: NodeMeta) -> bool:
         try:
-            identity = await transport.request_at(known.addresses.fabric, Identify(), _PROBE_S)
+            identity = await identify(transport, known.addresses.fabric)
         except PerdureError:
             return False
         return identity.writer == known.writer(node)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from perdure.cluster.control.membership import Identify
+from perdure.cluster.control.membership import identify
 from perdure.cluster.protocol.fencing import CompareRemovals, Removals
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Nodes
@@ -47,18 +47,18 @@ async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> Non
             )
 
 
-async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
+async def _probe(transport: Transport, node: NodeId, address: str) -> str:
     """Contacts ``node`` at ``address``, and describes any sign of life for an error message.
 
     Returns a phrase such as "responds" or "is starting", or an empty string if the address is
     unreachable or another node responds there.
     """
     try:
-        found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node
+        found = (await identify(transport, address)).node
     except Unreachable:
         return ""
-    except ResponseLost:  # The request may have used a stale session that is about to time out.
-        return await _probe(transport, node, address, retries - 1) if retries else "is connected"
+    except ResponseLost:
+        return "is connected"
     except PerdureError as refusal:
         return f"refuses this connection ({refusal.message})"
     if found == GUEST:  # a process that is still starting

@@ -56,7 +56,7 @@ class Purpose(IntEnum):
 
     SESSION = 1
     STREAM = 2
-    SINGLE_REQUEST = 3  # a one-off session that doesn't replace the dialler's regular one
+    SINGLE_REQUEST = 3  # a temporary session that doesn't replace the dialler's regular one
     RELAY = 4  # a connection to another member, which the listener relays
 
 

@@ -45,6 +45,7 @@ from perdure.cluster.transport.link_probe import wait_until_stable
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.cluster.transport.route_race import RouteRace
 from perdure.cluster.transport.session import Handlers, Session
+from perdure.cluster.transport.shared_sessions import SharedSessions, no_answer
 from perdure.cluster.transport.streaming import StreamServer, receive_stream
 from perdure.cluster.transport.tunnels import ExpectedPipes, PipeExpected, RelayPipe, Take
 from perdure.core import limits
@@ -141,7 +142,8 @@ class Fabric:
         self._inbound: dict[NodeId, Session] = {}
         self._accepted_count = 0
         self._inbound_numbers: dict[NodeId, int] = {}  # that count, for each node's last session
-        self._short_sessions: set[Session] = set()  # for a single request, in both directions
+        self._short_sessions: set[Session] = set()  # for requests to addresses, and for probes
+        self._shared = SharedSessions(self._short_session, partial(self._start, "fabric.shared"))
         self._closing: dict[NodeId, asyncio.Event] = {}
         self._streams: dict[FrameStream, Peer] = {}  # streams that this node serves or relays
         self._requested: dict[FrameStream, Session] = {}  # streams that this node reads
@@ -286,11 +288,9 @@ class Fabric:
             if member.address == address and member.session is not None and member.session.is_open:
                 known: R = await member.session.request(request, timeout_s)
                 return known
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
-        async with self._short_session(address, None, timeout_s) as session:
-            response: R = await session.request(request, max(deadline - loop.time(), 0.0))
-            return response
+        if self._is_closed:
+            raise Unreachable("this node is stopping")
+        return await self._shared.request(address, request, timeout_s)
 
     def serve(self, kind: type[M], handler: Handler[M], *, guests: bool = False) -> None:
         invariant(kind not in self._handlers.messages, "two handlers", kind=kind.__name__)
@@ -402,26 +402,21 @@ class Fabric:
 
     @asynccontextmanager
     async def _short_session(
-        self, address: str, node: NodeId | None, timeout_s: float
+        self, address: str, node: NodeId | None = None
     ) -> AsyncGenerator[Session, None]:
         """Opens a direct session that doesn't replace the regular one."""
         try:
-            async with asyncio.timeout(timeout_s):
-                stream, peer = await self._handshaker.dial(address, node, Purpose.SINGLE_REQUEST)
+            stream, peer = await self._handshaker.dial(address, node, Purpose.SINGLE_REQUEST)
         except RejectedByPeer as rejected:
             raise rejected.error from rejected
-        except (ConnectionBroken, TimeoutError) as failure:
-            reason = str(failure).removeprefix(f"{address}: ") or "no response in time"
-            raise Unreachable(
-                f"no node answers at {address} ({reason}): check the address, and that the node "
-                "is running"
-            ) from failure
+        except ConnectionBroken as failure:
+            raise no_answer(address, str(failure).removeprefix(f"{address}: ")) from failure
         session = self._make_session(stream, peer)
         running = asyncio.ensure_future(self._run_short_session(session))
         try:
             yield session
         finally:
-            session.close("the request is complete")
+            session.close("closed by this node")
             await running
 
     def _on_dial_failed(self, node: NodeId, address: str, failure: Exception) -> None:
@@ -517,9 +512,9 @@ class Fabric:
                 session.announce(neighbours)
 
     async def _return_to_direct_link(self, member: _Member, relayed: Session) -> None:
-        node, timeout_s = relayed.peer.node, limits.FABRIC_CONNECT_MS / 1000
+        node = relayed.peer.node
         await wait_until_stable(
-            partial(self._short_session, member.address, node, timeout_s),
+            partial(self._short_session, member.address, node),
             member.history.stable_s(asyncio.get_running_loop().time()),
         )
         log.info("fabric.link.restored", node=node, node_name=name_of(node))

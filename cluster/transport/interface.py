@@ -232,8 +232,9 @@ class Transport(Protocol):
     async def request_at(self, address: str, request: Request[R], timeout_s: float) -> R:
         """Like ``request``, but sends to an address instead of a node id.
 
-        It reuses the session to the member at that address if there is one. Otherwise it opens a
-        one-off session, so it also works before this process has joined.
+        It reuses the session to the member at that address if there is one. Otherwise, requests to
+        the address share a temporary session, so it also works before this process has joined.
+        Either session may have broken unnoticed, so ``ResponseLost`` says nothing about the peer.
         """
         ...
 

@@ -172,8 +172,12 @@ def test_certificates_are_renewed_without_a_restart(tmp_path: Path) -> None:
 
         new.issue(tmp_path / "1", "node-1")
         new.issue(tmp_path / "2", "node-2")
+        later = harness.make(
+            Peer(GUEST, 0, 4, b""),
+            network=_network(old.issue(tmp_path / "4", "x")),
+        )
         with pytest.raises(NotAuthenticated, match="isn't accepted"):
-            await late.fabric.request_at(one.peer_address.address, Echo("hello again"), 3)
+            await later.fabric.request_at(one.peer_address.address, Echo("hello again"), 3)
         assert is_up(one, two)  # an open session stays open
         one.fabric.set_directory({})
         two.fabric.set_directory({})

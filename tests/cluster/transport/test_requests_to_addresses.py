@@ -60,6 +60,7 @@ def test_guests_can_send_only_messages_open_to_them(on: Run) -> None:
             b"welcome"
         )
         assert one.received == []
+        await guest.fabric.aclose()
         await until(lambda: two.fabric.statistics().sessions_in == 1)
 
     on(check)
@@ -92,7 +93,7 @@ def test_request_to_a_closed_port_fails(on: Run) -> None:
     on(check)
 
 
-def test_dialling_a_silent_process_can_be_cancelled(on: Run) -> None:
+def test_closing_ends_the_requests_that_wait_for_a_silent_process(on: Run) -> None:
     async def check(harness: FabricHarness) -> None:
         dialled: list[FrameStream] = []
         silent = harness.net.network_of(2)
@@ -101,8 +102,8 @@ def test_dialling_a_silent_process_can_be_cancelled(on: Run) -> None:
         guest = harness.make(Peer(GUEST, 0, 77, b""), fingerprint=b"", network=counting)
         pending = asyncio.ensure_future(guest.fabric.request_at(address, Echo("hello"), 60))
         await until(lambda: dialled)
-        pending.cancel()
-        assert isinstance((await gather(pending))[0], asyncio.CancelledError)
+        await guest.fabric.aclose()
+        assert isinstance((await gather(pending))[0], Unreachable)
         assert await counting.dialled[0].read() is None  # it is closed
         await silent.aclose()
 
