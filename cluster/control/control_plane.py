@@ -102,6 +102,8 @@ class ControlPlane:
         self.gossiper = Gossiper(self.detector, ports.transport, ports.clock, ports.entropy)
         self.outages = OutageTimes(ports.clock)
         self.contact = Contact()
+        # Set once the cluster's time no longer waits for a peer's first heartbeat.
+        self.has_compared_clocks = asyncio.Event()
         self.leaderships = PartitionLeaderships(
             self.detector,
             self.membership.nodes,
@@ -408,6 +410,8 @@ class ControlPlane:
     def _on_tick(self) -> None:
         ports = self._ports
         ports.set_time_base(self.detector.clocks.time_base_ms)
+        if not (self.has_compared_clocks.is_set() or self._is_clock_awaited()):
+            self.has_compared_clocks.set()
         self._log_clocks()
         self._check_contact()
         if (cluster_view := view(self.membership, self.detector)) is not None:
@@ -421,6 +425,13 @@ class ControlPlane:
                 is_read_only=ports.is_read_only,
                 backup_settings=ports.backup_settings,
             )
+        )
+
+    def _is_clock_awaited(self) -> bool:
+        detector = self.detector
+        return any(
+            detector.state(node) is NodeState.SUSPECT and detector.clocks.error_ms(node) is None
+            for node in self.membership.members()
         )
 
     def _check_contact(self) -> None:

@@ -222,6 +222,13 @@ async def _take_over_destination(
     return False
 
 
+async def _run_scheduler(scheduler: SnapshotScheduler, cluster: "ClusterRuntime | None") -> None:
+    # The scheduler begins by deleting what has expired, which a fast clock would do too early.
+    if cluster is not None:
+        await cluster.plane.has_compared_clocks.wait()
+    await scheduler.run()
+
+
 def _owner_of(identity: Identity) -> SnapshotOwner:
     return SnapshotOwner(
         fingerprint=identity.fingerprint.hex(),
@@ -378,7 +385,7 @@ class NodeSnapshots:
         if coordinator is not None:
             coordinator.serve_requests(self.scheduler.create_for_peer)
         if not self._is_copy:
-            self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
+            self._tasks.add(supervisor.start("snapshots", _run_scheduler(self.scheduler, cluster)))
 
     async def wait_backed_up(self) -> None:
         """Gives a cluster's backup a few seconds to save the calls that have been acknowledged."""
