@@ -267,12 +267,13 @@ class ClusterBackup(ChainWriter):
     async def _mark(self) -> None:
         ports = self._ports
         leaders, token = ports.coordinator.leaders(), ports.entropy.bits(60)
+        began = self._clock.monotonic()
         try:
-            lsns, pause_ms = await ports.marks.take(leaders, token)
+            lsns, pause_ms = await ports.marks.take(leaders, token, self._pace.limit_ms)
         except PerdureError:
-            self._pace.on_void()
+            self._pace.on_paused((self._clock.monotonic() - began) * 1000)
             raise
-        self._pace.on_marked(pause_ms)
+        self._pace.on_paused(pause_ms)
         mark = await self._describe(lsns)
         if not covers(self._marked, self.watch.position(enumerate(lsns))):
             await self._extend(mark)

@@ -5,8 +5,8 @@
    a quorum that it still leads in the same epoch.
 
 Nothing is applied between the last pause and the first resumption, and only applied records have
-effects. A leader resumes by itself after ``MARK_PAUSE_MS``, which voids the mark. The node that
-takes the mark pauses last and resumes first, so its own calls aren't delayed at all.
+effects. A leader resumes by itself at the mark's limit (``mark_pace.py``), which voids the mark.
+The node that takes the mark pauses last and resumes first, so its own calls aren't delayed at all.
 """
 
 import asyncio
@@ -24,10 +24,9 @@ from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS
 from perdure.core.task_supervisor import run_together
 from perdure.core.timer import Timer
 from perdure.node.partition.gateway import LocalPartition
+from perdure.node.snapshots.mark_pace import MARK_LIMIT_MS_MIN
 from perdure.node.snapshots.messages import AppliedLsns, GetApplied, Mark, Unmark, Unmarked
 
-# The longest time for which a mark delays calls.
-MARK_PAUSE_MS = 250
 # How long a stopping node waits for the leaders to report their LSNs.
 APPLIED_REQUEST_MS = 1_000
 
@@ -53,15 +52,15 @@ class Marks:
         transport.serve(GetApplied, lambda _peer, _, respond: respond(self._read_led()))
 
     async def take(
-        self, leaders: Mapping[NodeId, Sequence[int]], token: int
+        self, leaders: Mapping[NodeId, Sequence[int]], token: int, limit_ms: int
     ) -> tuple[tuple[int, ...], float]:
         """Returns every partition's LSN at one moment, and the longest pause in milliseconds.
 
         Raises:
             PerdureError: The mark is void.
         """
-        transport, pause_s = self._transport, MARK_PAUSE_MS / 1000
-        marks = {node: Mark(token, tuple(partitions)) for node, partitions in leaders.items()}
+        transport, pause_s = self._transport, limit_ms / 1000
+        marks = {node: Mark(token, tuple(led), limit_ms) for node, led in leaders.items()}
         own = marks.pop(transport.me.node, Mark(token, ()))
         try:
             responses = await run_together(*(transport.request(*m, pause_s) for m in marks.items()))
@@ -91,7 +90,7 @@ class Marks:
         for local in partitions:
             local.processor.pause()
         self._pause = _Pause(request.token, partitions, self._loop.time())
-        self._timer.start(MARK_PAUSE_MS / 1000, self._resume)
+        self._timer.start((request.pause_ms or MARK_LIMIT_MS_MIN) / 1000, self._resume)
         return _applied_lsns(partitions)
 
     def _serve_unmark(self, _: Peer, request: Unmark, respond: Respond) -> None:
@@ -100,7 +99,7 @@ class Marks:
     def _unmark(self, token: int) -> Awaitable[Unmarked]:
         """Resumes at once, and returns the confirmation to wait for."""
         if (pause := self._pause) is None or pause.token != token:
-            raise SnapshotsUnavailable(f"the leaders didn't all pause within {MARK_PAUSE_MS} ms")
+            raise SnapshotsUnavailable("the leaders didn't all pause in time")
         pause_us = round((self._loop.time() - pause.began_at) * 1e6)
         epochs = _epochs(pause.partitions)
         self._resume()

@@ -68,6 +68,8 @@ class Mark(Request[AppliedLsns], frozen=True, tag=0x04F4):
 
     token: int
     partitions: tuple[int, ...]
+    # When to resume without an ``Unmark``. Release 0.10.0 neither sends nor reads this.
+    pause_ms: int = 0
 
 
 class Unmarked(Message, frozen=True, tag=0x04F5):

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%perdure/proto/cluster/snapshots.proto\x12\x0fperdure.cluster\":\n\x07\x43utStep\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04step\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x03(\r\"=\n\x07\x43utDone\x12\x32\n\x08\x63ounters\x18\x01 \x03(\x0b\x32 .perdure.cluster.MessageCounters\"b\n\x0fMessageCounters\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\x0c\n\x04sent\x18\x03 \x03(\x04\x12\x0f\n\x07waiting\x18\x04 \x03(\x04\x12\x10\n\x08received\x18\x05 \x03(\x04\")\n\x08StoreCut\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0e\n\x06pinned\x18\x02 \x03(\t\"8\n\tCutStored\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.perdure.cluster.SetMember\"K\n\tSetMember\x12\x11\n\tpartition\x18\x01 \x01(\r\x12+\n\x08snapshot\x18\x02 \x01(\x0b\x32\x19.perdure.cluster.Snapshot\"\x84\x01\n\x08Snapshot\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x0c\n\x04size\x18\x05 \x01(\x04\x12\x17\n\x0fmanifest_sha256\x18\x06 \x01(\t\x12\x15\n\rapply_version\x18\x07 \x01(\x04\"\x1b\n\nReleaseCut\x12\r\n\x05token\x18\x01 \x01(\x04\"\x12\n\x10ReplaceSnapshots\"\x13\n\x11SnapshotsReplaced\"p\n\x0b\x41ppliedLsns\x12\x34\n\x04lsns\x18\x01 \x03(\x0b\x32&.perdure.cluster.AppliedLsns.LsnsEntry\x1a+\n\tLsnsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x0c\n\nGetApplied\")\n\x04Mark\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x12\n\npartitions\x18\x02 \x03(\r\"\x1c\n\x08Unmarked\x12\x10\n\x08pause_us\x18\x01 \x01(\x04\"\x17\n\x06Unmark\x12\r\n\x05token\x18\x01 \x01(\x04\"\xd0\x01\n\x0c\x42\x61\x63kupNotice\x12\x14\n\x0c\x63laim_number\x18\x01 \x01(\x04\x12\x33\n\x05saved\x18\x02 \x01(\x0b\x32\x1f.perdure.cluster.BackupPositionH\x00\x88\x01\x01\x12\x0f\n\x07has_set\x18\x03 \x01(\x08\x12\x1b\n\x0eupload_failure\x18\x04 \x01(\tH\x01\x88\x01\x01\x12\x19\n\x0cmark_failure\x18\x05 \x01(\tH\x02\x88\x01\x01\x42\x08\n\x06_savedB\x11\n\x0f_upload_failureB\x0f\n\r_mark_failure\"\x0e\n\x0c\x42\x61\x63kupWanted\"F\n\x11PendingIncrements\x12\x31\n\tpositions\x18\x01 \x03(\x0b\x32\x1e.perdure.cluster.ChainPosition\"\x16\n\x14GetPendingIncrements\"\x1a\n\nSetCreated\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x0b\n\tCreateSet\"O\n\x0e\x42\x61\x63kupPosition\x12\x15\n\runsafe_closes\x18\x01 \x01(\x04\x12\x18\n\x10register_changes\x18\x02 \x01(\x04\x12\x0c\n\x04lsns\x18\x03 \x03(\x04\".\n\rChainPosition\x12\r\n\x05\x63hain\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%perdure/proto/cluster/snapshots.proto\x12\x0fperdure.cluster\":\n\x07\x43utStep\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04step\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x03(\r\"=\n\x07\x43utDone\x12\x32\n\x08\x63ounters\x18\x01 \x03(\x0b\x32 .perdure.cluster.MessageCounters\"b\n\x0fMessageCounters\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\x0c\n\x04sent\x18\x03 \x03(\x04\x12\x0f\n\x07waiting\x18\x04 \x03(\x04\x12\x10\n\x08received\x18\x05 \x03(\x04\")\n\x08StoreCut\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0e\n\x06pinned\x18\x02 \x03(\t\"8\n\tCutStored\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.perdure.cluster.SetMember\"K\n\tSetMember\x12\x11\n\tpartition\x18\x01 \x01(\r\x12+\n\x08snapshot\x18\x02 \x01(\x0b\x32\x19.perdure.cluster.Snapshot\"\x84\x01\n\x08Snapshot\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x0c\n\x04size\x18\x05 \x01(\x04\x12\x17\n\x0fmanifest_sha256\x18\x06 \x01(\t\x12\x15\n\rapply_version\x18\x07 \x01(\x04\"\x1b\n\nReleaseCut\x12\r\n\x05token\x18\x01 \x01(\x04\"\x12\n\x10ReplaceSnapshots\"\x13\n\x11SnapshotsReplaced\"p\n\x0b\x41ppliedLsns\x12\x34\n\x04lsns\x18\x01 \x03(\x0b\x32&.perdure.cluster.AppliedLsns.LsnsEntry\x1a+\n\tLsnsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x0c\n\nGetApplied\";\n\x04Mark\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x12\n\npartitions\x18\x02 \x03(\r\x12\x10\n\x08pause_ms\x18\x03 \x01(\r\"\x1c\n\x08Unmarked\x12\x10\n\x08pause_us\x18\x01 \x01(\x04\"\x17\n\x06Unmark\x12\r\n\x05token\x18\x01 \x01(\x04\"\xd0\x01\n\x0c\x42\x61\x63kupNotice\x12\x14\n\x0c\x63laim_number\x18\x01 \x01(\x04\x12\x33\n\x05saved\x18\x02 \x01(\x0b\x32\x1f.perdure.cluster.BackupPositionH\x00\x88\x01\x01\x12\x0f\n\x07has_set\x18\x03 \x01(\x08\x12\x1b\n\x0eupload_failure\x18\x04 \x01(\tH\x01\x88\x01\x01\x12\x19\n\x0cmark_failure\x18\x05 \x01(\tH\x02\x88\x01\x01\x42\x08\n\x06_savedB\x11\n\x0f_upload_failureB\x0f\n\r_mark_failure\"\x0e\n\x0c\x42\x61\x63kupWanted\"F\n\x11PendingIncrements\x12\x31\n\tpositions\x18\x01 \x03(\x0b\x32\x1e.perdure.cluster.ChainPosition\"\x16\n\x14GetPendingIncrements\"\x1a\n\nSetCreated\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x0b\n\tCreateSet\"O\n\x0e\x42\x61\x63kupPosition\x12\x15\n\runsafe_closes\x18\x01 \x01(\x04\x12\x18\n\x10register_changes\x18\x02 \x01(\x04\x12\x0c\n\x04lsns\x18\x03 \x03(\x04\".\n\rChainPosition\x12\r\n\x05\x63hain\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -60,25 +60,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETAPPLIED']._serialized_start=778
   _globals['_GETAPPLIED']._serialized_end=790
   _globals['_MARK']._serialized_start=792
-  _globals['_MARK']._serialized_end=833
-  _globals['_UNMARKED']._serialized_start=835
-  _globals['_UNMARKED']._serialized_end=863
-  _globals['_UNMARK']._serialized_start=865
-  _globals['_UNMARK']._serialized_end=888
-  _globals['_BACKUPNOTICE']._serialized_start=891
-  _globals['_BACKUPNOTICE']._serialized_end=1099
-  _globals['_BACKUPWANTED']._serialized_start=1101
-  _globals['_BACKUPWANTED']._serialized_end=1115
-  _globals['_PENDINGINCREMENTS']._serialized_start=1117
-  _globals['_PENDINGINCREMENTS']._serialized_end=1187
-  _globals['_GETPENDINGINCREMENTS']._serialized_start=1189
-  _globals['_GETPENDINGINCREMENTS']._serialized_end=1211
-  _globals['_SETCREATED']._serialized_start=1213
-  _globals['_SETCREATED']._serialized_end=1239
-  _globals['_CREATESET']._serialized_start=1241
-  _globals['_CREATESET']._serialized_end=1252
-  _globals['_BACKUPPOSITION']._serialized_start=1254
-  _globals['_BACKUPPOSITION']._serialized_end=1333
-  _globals['_CHAINPOSITION']._serialized_start=1335
-  _globals['_CHAINPOSITION']._serialized_end=1381
+  _globals['_MARK']._serialized_end=851
+  _globals['_UNMARKED']._serialized_start=853
+  _globals['_UNMARKED']._serialized_end=881
+  _globals['_UNMARK']._serialized_start=883
+  _globals['_UNMARK']._serialized_end=906
+  _globals['_BACKUPNOTICE']._serialized_start=909
+  _globals['_BACKUPNOTICE']._serialized_end=1117
+  _globals['_BACKUPWANTED']._serialized_start=1119
+  _globals['_BACKUPWANTED']._serialized_end=1133
+  _globals['_PENDINGINCREMENTS']._serialized_start=1135
+  _globals['_PENDINGINCREMENTS']._serialized_end=1205
+  _globals['_GETPENDINGINCREMENTS']._serialized_start=1207
+  _globals['_GETPENDINGINCREMENTS']._serialized_end=1229
+  _globals['_SETCREATED']._serialized_start=1231
+  _globals['_SETCREATED']._serialized_end=1257
+  _globals['_CREATESET']._serialized_start=1259
+  _globals['_CREATESET']._serialized_end=1270
+  _globals['_BACKUPPOSITION']._serialized_start=1272
+  _globals['_BACKUPPOSITION']._serialized_end=1351
+  _globals['_CHAINPOSITION']._serialized_start=1353
+  _globals['_CHAINPOSITION']._serialized_end=1399
 # @@protoc_insertion_point(module_scope)

@@ -108,12 +108,14 @@ class GetApplied(_message.Message):
     def __init__(self) -> None: ...
 
 class Mark(_message.Message):
-    __slots__ = ("token", "partitions")
+    __slots__ = ("token", "partitions", "pause_ms")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     token: int
     partitions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, token: _Optional[int] = ..., partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    pause_ms: int
+    def __init__(self, token: _Optional[int] = ..., partitions: _Optional[_Iterable[int]] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class Unmarked(_message.Message):
     __slots__ = ("pause_us",)

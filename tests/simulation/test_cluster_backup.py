@@ -1,9 +1,12 @@
 """Continuous backup of simulated clusters: random faults, and one scenario for each rule."""
 
 import asyncio
+from contextlib import contextmanager
 from itertools import count
+from types import SimpleNamespace
 from unittest.mock import patch
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from tests.simulation.harness.cluster.backed_up_cluster import BackedUpCluster
@@ -15,7 +18,10 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 from tests.simulation.harness.node.simulated_node import Violation
 from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
 
+from perdure.admin.api.cluster.snapshots import get_snapshots
+from perdure.cli.snapshots import _find_requested
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
+from perdure.core.errors import SnapshotsUnavailable
 from perdure.engine.commands.apply_version import CLUSTER_BACKUP
 from perdure.node.snapshots import log_ranges, marks
 
@@ -40,6 +46,13 @@ class ScriptedCluster(BackedUpCluster, OperatedCluster):
         await self.eventually(self._has_chain)
         await self.work_until_saved()
 
+    async def begin_balanced(self):
+        """Like ``begin``, but every node leads a partition, and so takes part in marks."""
+        await self.begin()
+        coordinator = self.backups[self.lives()[0]]._ports.coordinator
+        await self.eventually(lambda: self.is_led() and len(coordinator.leaders()) == 3)
+        await self.work_until_saved()
+
     async def write(self, life=None):
         await self.add(life or self.lives()[-1], next(self._numbers))
 
@@ -52,11 +65,38 @@ class ScriptedCluster(BackedUpCluster, OperatedCluster):
         await life.run_inside(self.backups[life].wait_saved(lambda: False))
         await life.machine.end("stop")
 
+    def set_round_trip(self, seconds):
+        self.network.distance = lambda _source, _target: seconds / 2
+
+    async def worst_lag_ms(self, seconds):
+        """Keeps writing for this long, and returns the highest lag that any node reports."""
+        worst_ms, ends_at = 0, self.loop.time() + seconds
+        while self.loop.time() < ends_at:
+            await self.write()
+            await asyncio.sleep(0.5)
+            lags_ms = (self.backups[life].statistics().lag_ms for life in self.lives())
+            worst_ms = max(worst_ms, *lags_ms)
+        return worst_ms
+
     def chain(self):
         return self.restores.read()[0].document.log.chain
 
     def backup_keys(self):
         return {key for key in self.bucket.objects if key.startswith(("log/", "sets/"))}
+
+
+@contextmanager
+def timing_pauses():
+    """Yields a list that receives the duration of every leader's pause for a mark, in seconds."""
+    pauses, resume = [], marks.Marks._resume
+
+    def note_pause(self):
+        if self._pause is not None:
+            pauses.append(self._loop.time() - self._pause.began_at)
+        resume(self)
+
+    with patch.object(marks.Marks, "_resume", note_pause):
+        yield pauses
 
 
 def play(body, seed=1, shape=THREE):
@@ -84,7 +124,7 @@ def test_every_restore_is_a_moment_of_the_cluster(seeds):
 def test_marks_without_a_pause_are_noticed():
     def only_report(self, request):
         self._pause = marks._Pause(request.token, [], self._loop.time())
-        self._timer.start(marks.MARK_PAUSE_MS / 1000, self._resume)
+        self._timer.start(request.pause_ms / 1000, self._resume)
         return marks._applied_lsns([self._partitions[each] for each in request.partitions])
 
     violation = pytest.RaisesExc(Violation, match="one-moment")
@@ -148,6 +188,101 @@ def test_outage_shows_on_every_node_and_barely_delays_a_stop(hangs, seconds, cap
 
     play(body)
     assert INCOMPLETE in caplog.text
+
+
+@pytest.mark.parametrize(("round_trip_s", "lag_s"), [(0.4, 10), (1.5, 30)])
+def test_distant_cluster_keeps_backing_up(round_trip_s, lag_s):
+    async def body(world):
+        await world.begin_balanced()
+        world.set_round_trip(round_trip_s)
+        with timing_pauses() as pauses:
+            assert await world.worst_lag_ms(40) < lag_s * 1000
+        assert max(pauses) < round_trip_s + 0.05
+
+    play(body)
+
+
+def test_cluster_with_a_stalling_leader_keeps_backing_up():
+    async def stall_often(world, life):
+        while True:
+            world.loop.stop_owner(life)
+            await asyncio.sleep(world.luck.uniform(1.0, 1.5))
+            world.loop.continue_owner(life)
+            await asyncio.sleep(0.005)
+
+    async def body(world):
+        await world.begin_balanced()
+        life = world.lives()[1]
+        stalling = asyncio.ensure_future(stall_often(world, life))
+        try:
+            assert await world.worst_lag_ms(60) < 30_000
+        finally:
+            stalling.cancel()
+            world.loop.continue_owner(life)
+
+    play(body)
+
+
+@pytest.mark.parametrize("stalled", [0, 1], ids=["writer", "leader"])
+def test_one_stall_pauses_a_nearby_cluster_for_only_250_ms(stalled):
+    async def body(world):
+        await world.begin_balanced()
+        world.set_round_trip(0.4)
+        await world.worst_lag_ms(10)
+        world.set_round_trip(0)
+        await world.worst_lag_ms(10)
+        with timing_pauses() as pauses:
+            assert await world.worst_lag_ms(5) < 3_000
+            assert max(pauses) < 0.01
+            life, observer = world.lives()[stalled], world.lives()[2].host.marks
+            await world.write()
+            while observer._pause is None:
+                await asyncio.sleep(0.0001)
+            world.loop.stop_owner(life)
+            await asyncio.sleep(0.26)
+            assert observer._pause is None
+            world.loop.continue_owner(life)
+
+    play(body)
+
+
+def test_leader_of_the_previous_release_voids_a_long_mark():
+    async def body(world):
+        await world.begin_balanced()
+        old = world.lives()[1].host.marks
+        mark = old._mark
+        with patch.object(old, "_mark", lambda request: mark(replace(request, pause_ms=0))):
+            await world.work_until_saved()
+            world.set_round_trip(0.4)
+            await asyncio.sleep(1)
+            before = set(world.restores.increments)
+            await world.worst_lag_ms(15)
+            assert set(world.restores.increments) == before
+        assert await world.worst_lag_ms(10) < 30_000
+        await world.work_until_saved()
+
+    play(body)
+
+
+def test_void_mark_is_not_reported_as_the_failure_of_a_set():
+    async def body(world):
+        await world.begin_balanced()
+        life = world.lives()[-1]
+        scheduler = world.snapshotters[life]
+        context = SimpleNamespace(
+            snapshotter=scheduler, cluster=SimpleNamespace(control_plane=life.host.plane)
+        )
+        void = SnapshotsUnavailable("too slow")
+        with patch.object(world.lives()[1].host.marks, "_unmark", side_effect=void):
+            await world.write()
+            await world.eventually(lambda: scheduler.statistics().backup.failure)
+            document = await world.run_inside(life, scheduler.create())
+            status = msgspec.to_builtins(await get_snapshots(context, None))
+        assert "too slow" in status["backup_failure"]
+        earlier = {each.name for each in scheduler.sets if each != document}
+        assert _find_requested(status, earlier)["name"] == document.name
+
+    play(body)
 
 
 def test_set_requested_from_another_node_continues_the_chain():

@@ -63,23 +63,23 @@ def test_long_outage_needs_bounded_memory_and_never_understates_the_lag():
 
 
 @pytest.mark.parametrize(
-    ("configured_ms", "pauses_ms", "expected_ms"),
+    ("configured_ms", "pauses_ms", "interval_ms", "limit_ms"),
     [
-        (1_000, [4], 1_000),
-        (1_000, [19], 1_900),
-        (1_000, [200], 3_000),
-        (1_000, [None, None], 4_000),
-        (1_000, [None] * 9, 30_000),
-        (1_000, [None, None, 4], 1_000),
-        (60_000, [200], 60_000),
-        (60_000, [None], 60_000),
+        (1_000, [4], 1_000, 250),
+        (1_000, [19], 1_900, 250),
+        (1_000, [200], 3_000, 800),
+        (1_000, [9_000], 3_000, 1_000),
+        (1_000, [9_000] * 2, 4_000, 4_000),
+        (1_000, [9_000] * 9, 20_000, 5_000),
+        (1_000, [9_000, 9_000, 4], 1_000, 250),
+        (60_000, [200], 60_000, 800),
     ],
 )
-def test_interval_follows_pauses_and_void_marks(configured_ms, pauses_ms, expected_ms):
+def test_interval_and_limit_follow_the_last_pause(configured_ms, pauses_ms, interval_ms, limit_ms):
     pace = MarkPace(configured_ms)
     for pause_ms in pauses_ms:
-        pace.on_void() if pause_ms is None else pace.on_marked(pause_ms)
-    assert pace.interval_ms == expected_ms
+        pace.on_paused(pause_ms)
+    assert (pace.interval_ms, pace.limit_ms) == (interval_ms, limit_ms)
 
 
 @pytest.mark.parametrize(("held", "number"), [(4, 4), (3, 5), (None, 5)])

@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.harness.environment.loop import run
 
 from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable
-from perdure.node.snapshots.marks import MARK_PAUSE_MS, Marks
+from perdure.node.snapshots.marks import Marks
 from perdure.node.snapshots.messages import Mark
 
 
@@ -55,10 +55,17 @@ def test_leader_pauses_until_its_own_mark_ends():
     play(body)
 
 
-def test_leader_resumes_by_itself_and_voids_the_mark():
+@pytest.mark.parametrize(
+    ("request_", "seconds"),
+    [(Mark(1, (0,), 250), 0.25), (Mark(1, (0,), 1_000), 1), (Mark(1, (0,)), 0.25)],
+    ids=["short", "long", "from 0.10.0"],
+)
+def test_leader_resumes_by_itself_and_voids_the_mark(request_, seconds):
     async def body(marks, partition):
-        marks._mark(Mark(1, (0,)))
-        await asyncio.sleep(MARK_PAUSE_MS / 1000 + 0.01)
+        marks._mark(request_)
+        await asyncio.sleep(seconds - 0.01)
+        assert partition.pauses == 1
+        await asyncio.sleep(0.02)
         assert partition.pauses == 0
         with pytest.raises(SnapshotsUnavailable):
             await marks._unmark(1)

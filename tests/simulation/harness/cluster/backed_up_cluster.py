@@ -134,14 +134,14 @@ class BackedUpCluster(ClusterWithSnapshots):
     def _has_chain(self) -> bool:
         return any(backup.statistics().has_set for backup in self.backups.values())
 
-    async def _mark_under_load(self, life, take, leaders, token):
+    async def _mark_under_load(self, life, take, *arguments):
         """Marks are too brief to coincide with the clients' requests by chance."""
         if self.is_disturbed and self.luck.random() < 0.7:
             for first in range(PARTITIONS):
                 life.supervisor.start("relay", self._relay(life, first))
             await asyncio.sleep(self.luck.random() * 0.02)
         try:
-            return await take(leaders, token)
+            return await take(*arguments)
         except PerdureError:
             self.happened["void mark"] += 1
             raise
