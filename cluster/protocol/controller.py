@@ -389,7 +389,7 @@ class ControllerCore:
     def _move_from_leaving(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Adds decisions that move leadership off nodes that are leaving or unhealthy.
+        """Adds decisions that move leadership off nodes that are leaving, unhealthy or read-only.
 
         A node is unhealthy if it has a bad disk or clock, or is demoted. These moves skip the
         rebalancing cooldown, but are limited to ``LEADER_MOVES_MAX`` per leader in each round.
@@ -398,10 +398,12 @@ class ControllerCore:
         led = _count_leaders(view)
         for partition, leader in sorted(leaders.items()):
             is_leaving = leader not in view.partitions[partition].replicas.all_nodes
-            if not is_leaving and _may_work(view, leader):
+            passed_over = _passed_over(view, partition)
+            if not is_leaving and _may_work(view, leader) and leader not in passed_over:
                 continue
-            to = _choose_leader(view, partition, led, {leader})
-            if to is not None and _may_work(view, to) and moved[leader] < LEADER_MOVES_MAX:
+            to = _choose_leader(view, partition, led, {leader, *passed_over})
+            is_better = to is not None and (leader in passed_over or _may_work(view, to))
+            if to is not None and is_better and moved[leader] < LEADER_MOVES_MAX:
                 moved[leader] += 1
                 led[to] += 1
                 epoch = view.partitions[partition].chain[-1].epoch
@@ -462,6 +464,7 @@ class ControllerCore:
         fixed: set[int] = set()
         zones = leader_zones(view.nodes)
         for partition, meta in view.partitions.items():
+            passed_over = _passed_over(view, partition)
             candidates[partition] = tuple(
                 node
                 for node in meta.replicas.current
@@ -469,6 +472,7 @@ class ControllerCore:
                 or (
                     _may_lead(view, node)
                     and _may_work(view, node)
+                    and node not in passed_over
                     and is_caught_up(view, node, partition)
                 )
             )
@@ -524,6 +528,23 @@ def _may_work(view: View, node: NodeId) -> bool:
     return _is_worker(view, node) and is_fit and not view.detector.clocks.is_wrong(node)
 
 
+def _passed_over(view: View, partition: int) -> set[NodeId]:
+    """Returns a partition's read-only replicas, provided that a writable one can lead instead.
+
+    A read-only leader rejects every call, so even a demoted node is a better choice.
+    """
+    sets, report_of = view.partitions[partition].replicas, view.detector.report_of
+    read_only = {node for node in sets.all_nodes if report_of(node).is_read_only}
+
+    def can_lead(node: NodeId) -> bool:
+        report = _report(view, node, partition)
+        has_tables = report is not None and report.role is not Role.ABSENT
+        is_fit = _is_worker(view, node) and not report_of(node).is_disk_unfit
+        return has_tables and is_fit and _may_lead(view, node)
+
+    return read_only if read_only and any(map(can_lead, set(sets.current) - read_only)) else set()
+
+
 def _is_worker(view: View, node: NodeId) -> bool:
     known = view.nodes.get(node)
     return known is not None and known.may_work
@@ -574,9 +595,9 @@ def _choose_leader(
 ) -> NodeId | None:
     """Returns the best replica to lead a partition, or None if no replica can.
 
-    In order of importance, this prefers a node that is healthy, is pinned by an operator, has
-    caught up, is in a preferred zone, stores the open segment, and leads few partitions. ``led`` is
-    the number of partitions that each node leads.
+    In order of importance, this prefers a node that is writable, is healthy, is pinned by an
+    operator, has caught up, is in a preferred zone, stores the open segment, and leads few
+    partitions. ``led`` is the number of partitions that each node leads.
     """
     meta = view.partitions[partition]
     excluded = set(excluding)
@@ -597,9 +618,11 @@ def _choose_leader(
     opened = segment_chain.open_segment(meta)
     storing = {member.node for member in opened.nodeset} if opened is not None else set[NodeId]()
     zones = leader_zones(view.nodes)
+    passed_over = _passed_over(view, partition)
 
-    def rank(node: NodeId) -> tuple[bool, bool, bool, tuple[bool, int], bool, int, int]:
+    def rank(node: NodeId) -> tuple[bool, bool, bool, bool, tuple[bool, int], bool, int, int]:
         return (
+            node in passed_over,
             not _may_work(view, node),
             node != meta.policy.pinned,
             newest - reports[node].applied_lsn >= REPLICA_LAG_RECORDS_MAX,

@@ -43,6 +43,7 @@ class ControllerHarness:
         }
         self.reports: dict[int, dict[int, ReplicaReport]] = {int(n): {} for n in ids}
         self.full_disks: set[int] = set()
+        self.read_only: set[int] = set()
         self.apply_version = 1
         self.counts = dict.fromkeys(range(2, size + 1), 0)
         for node in self.counts:
@@ -52,6 +53,7 @@ class ControllerHarness:
         replicas = tuple(self.reports[node].values())
         report = Report(
             is_disk_unfit=node in self.full_disks,
+            is_read_only=node in self.read_only,
             replicas=replicas,
             apply_version=self.apply_version,
         )

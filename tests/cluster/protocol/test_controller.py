@@ -358,6 +358,42 @@ def test_leaders_leave_demoted_node_and_return_later() -> None:
     assert [move.to for move in harness.decide(1)] == [2]
 
 
+def _set_read_only(harness: ControllerHarness, *nodes: int) -> None:
+    harness.read_only = set(nodes)
+    for node in harness.nodes:
+        harness.receive_gossip(node)
+
+
+def test_leaders_leave_read_only_node_until_it_is_writable() -> None:
+    harness = _balanced()
+    _set_read_only(harness, 2)
+    (move,) = harness.decide()
+    assert (move.partition, move.leader) == (1, 2)
+    harness.set_report(2, ReplicaReport(1, Role.FOLLOWER, 1, 100, 100))
+    harness.lead(1, move.to)
+    assert harness.decide(BALANCE_PAUSE_MS) == []
+    _set_read_only(harness)
+    assert [move.to for move in harness.decide(1)] == [2]
+
+
+def test_demoted_node_leads_rather_than_a_read_only_one() -> None:
+    harness = _balanced()
+    harness.decide()
+    assert harness.core.demote(harness.now, NodeId(2), harness.detector)
+    _set_read_only(harness, 1, 3)
+    assert [(move.leader, move.to) for move in harness.decide()] == [(1, 2), (3, 2)]
+    assert choose_successor(harness.view(), 0, NodeId(1)) == 2
+
+
+def test_read_only_cluster_still_moves_leaders_off_a_full_disk() -> None:
+    harness = _balanced()
+    _set_read_only(harness, 1, 2, 3)
+    assert harness.decide() == []
+    harness.full_disks = {2}
+    harness.receive_gossip(2)
+    assert [(move.partition, move.leader) for move in harness.decide()] == [(1, 2)]
+
+
 def test_only_a_minority_is_demoted() -> None:
     harness = ControllerHarness(5)
     harness.decide()
