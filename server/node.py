@@ -35,7 +35,8 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
 
 log = structured_logging.logger("node")
 
-# During shutdown, in-flight calls get this long to finish before the node stops its workers.
+# During shutdown, in-flight calls get this long to finish before the node stops its workers. In a
+# cluster, they get at least this long again afterwards.
 CALLS_END_MS = 2_000
 # Once its workers have exited, a node gives the last sends this long to be stored.
 SENDS_END_MS = 500
@@ -234,8 +235,9 @@ class Node:
         true, the node then asks clients to reconnect elsewhere, waits for pending requests, hands
         over leadership and flushes its tables. Otherwise, the components are simply closed.
 
-        The wait for requests is limited to ``shutdown-timeout``, or to a short fixed period if the
-        node supervises workers or is read-only.
+        The wait for requests ends ``shutdown-timeout`` after this call. It is cut to a short fixed
+        period if no call can finish: the node is read-only, or it has stopped its workers and there
+        is no other machine.
         """
         self._shutdown.is_requested = True
         components = self._components
@@ -291,9 +293,23 @@ class Node:
         host = self._host_process
         is_only_machine = bool(host.sibling_sockets) and host.machine is None
         has_others = self.config.is_clustered and not is_only_machine
+        ends_at = host.clock.monotonic() + self.config.shutdown_timeout_ms / 1000
         if is_clean:
             await ingress.begin_shutdown(CALLS_END_MS, accepts_calls=has_others)
         else:
             await ingress.finish_calls(CALLS_END_MS)
         await group.stop()
-        return CALLS_END_MS if has_others else SENDS_END_MS
+        if not has_others:
+            return SENDS_END_MS
+        if not self._can_calls_finish_elsewhere():
+            return CALLS_END_MS
+        return max(round((ends_at - host.clock.monotonic()) * 1000), CALLS_END_MS)
+
+    def _can_calls_finish_elsewhere(self) -> bool:
+        """Returns whether the cluster is writable, and has more than this node's machine."""
+        cluster, machine = as_cluster(self.components.runtime), self._host_process.machine
+        assert cluster is not None
+        stopping = machine.names if machine is not None else [self.config.node_name]
+        nodes = cluster.plane.membership.nodes.values()
+        has_others = any(not node.is_removed and node.name not in stopping for node in nodes)
+        return has_others and not cluster.is_read_only

@@ -110,6 +110,6 @@ def _find_reason(setting: Setting, mode: Mode, texts: Mapping[str, str], has_pro
         return f"it needs {describe_conditions(applies.needs)}"
     if obstacles := tuple(filter(holds, applies.unless)):
         return f"it has no effect with {describe_conditions(obstacles)}"
-    if has_program and applies.program_needs and not holds(applies.program_needs):
-        return "it has no effect on a node that runs a program: use --grace"
+    if has_program and applies.program_needs and not any(map(holds, applies.program_needs)):
+        return "it has no effect on a standalone node that runs a program: use --grace"
     return ""

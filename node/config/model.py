@@ -574,11 +574,16 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     shutdown_timeout_ms: int = setting(
         _MINUTE_MS,
         duration(0, _DAY_MS),
-        Applies(SERVERS.modes, program_needs="snapshots.destination"),
-        "How long to wait for in-flight requests during shutdown. The node needs another 30 "
-        "seconds to hand over its partitions and flush its tables, so allow for both in your "
-        "service manager's stop timeout. A standalone node with `snapshots.destination` may wait "
-        "for this long a second time to complete its backup.",
+        Applies(
+            SERVERS.modes,
+            program_needs=("snapshots.destination", "cluster.members", "etcd.endpoints"),
+        ),
+        "How long to wait for in-flight requests during shutdown, counted from the signal. A node "
+        "that runs a program stops its workers in the meantime, and waits only if its cluster has "
+        "other machines to finish the calls. The node needs another 30 seconds to hand over its "
+        "partitions and flush its tables, so allow for both in your service manager's stop "
+        "timeout. A standalone node with `snapshots.destination` may wait for this long a second "
+        "time to complete its backup.",
     )
     read_only: bool = setting(
         False,

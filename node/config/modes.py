@@ -51,8 +51,8 @@ class Applies(msgspec.Struct, frozen=True):
     # None of these conditions may hold.
     unless: tuple[str, ...] = ()
     risk: Risk = Risk.NONE
-    # A condition that must hold on a node that runs a program's workers.
-    program_needs: str | None = None
+    # If not empty, at least one of these must hold on a node that runs a program's workers.
+    program_needs: tuple[str, ...] = ()
 
     def given(self, *conditions: str) -> "Applies":
         """Returns a copy that applies only if at least one of the conditions holds."""

@@ -134,7 +134,7 @@ def _limitations(applies: Applies) -> str:
     if applies.unless:
         cases.append(f"with {describe_conditions(applies.unless)}")
     if applies.program_needs:
-        condition = describe_conditions((applies.program_needs,))
+        condition = describe_conditions(applies.program_needs)
         cases.append(f"on a node that runs a program without {condition}")
     return f"No effect {'; '.join(cases)}.\n\n" if cases else ""
 

@@ -189,6 +189,14 @@ def test_warning_depends_on_other_settings(values: dict[str, str], ignored: str 
     assert [each.split()[0] for each in notices] == ([ignored] if ignored else [])
 
 
+@pytest.mark.parametrize(
+    "values", [{"cluster.members": "oak=10.0.0.1:5123"}, {"etcd.endpoints": "10.0.0.1:2379"}]
+)
+def test_shutdown_timeout_applies_to_a_cluster_that_runs_a_program(values: dict[str, str]) -> None:
+    loaded = _load(values | {"shutdown-timeout": "1s"})
+    assert not list(check_ignored(loaded, server_mode(loaded.config), Risk.NONE, has_program=True))
+
+
 def test_setting_that_differs_from_existing_data_is_reported() -> None:
     loaded = _load({"worker.partition-count": "24", "cluster.replication": "3"})
     fixed = {"worker.partition-count": "8", "cluster.replication": "3"}
