@@ -10,24 +10,30 @@ import socket
 import ssl
 import weakref
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
+from math import inf
+from typing import TypeVar
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.keep_alive import keep_alive_options
 from perdure.core.limits import CONNECT_TIMEOUT_MS, KIB
+from perdure.web.ack_timeout import ACK_TIMEOUT_MS, UNACKNOWLEDGED, AckTimeout
 from perdure.web.buffered_response import WholeResponse, timed_out
 from perdure.web.codec_interface import Body, Broken, End, Headers, ResponseHead
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.request_stream import Origin, StreamFailure
+from perdure.web.socket_options import is_ack_overdue, reset_on_close
 from perdure.web.tls_files import CurrentContext
 
 # The number of idle connections that a SyncClient keeps open. Any further ones are closed.
 BLOCKING_IDLE_CONNECTIONS_MAX = 32
 # Each read allocates this much. Larger blocks would need their own memory mapping.
 _READ_BYTES_MAX = 64 * KIB
-# The operating system takes a socket's timeout as a 32-bit number of milliseconds.
-_SOCKET_TIMEOUT_S_MAX = 2**31 // 1000
+
+A = TypeVar("A")
+R = TypeVar("R")
 
 
 class BlockingHttpClient:
@@ -56,7 +62,7 @@ class BlockingHttpClient:
     ) -> WholeResponse | StreamFailure:
         """Sends a request, and returns the response or a failure.
 
-        ``timeout_s`` applies to sending the request and to each read of the response. ``tls``
+        ``timeout_s`` applies to each write of the request and each read of the response. ``tls``
         replaces the default TLS context if a new connection is needed. ``deadline`` is the
         monotonic time at which the request fails, even if it is making progress.
         """
@@ -68,8 +74,7 @@ class BlockingHttpClient:
             return StreamFailure("connect", f"could not connect to {self._name}: {error}")
         is_reusable = False
         try:
-            connection.sock.settimeout(_shorten(timeout_s, deadline))
-            connection.send(method, target, headers, body)
+            connection.send(connection.encode(method, target, headers, body), timeout_s, deadline)
             response = connection.receive(timeout_s, deadline)
             is_reusable = connection.codec.can_open()
             return response
@@ -83,6 +88,8 @@ class BlockingHttpClient:
             if is_reusable and len(self._idle) < BLOCKING_IDLE_CONNECTIONS_MAX:
                 self._idle.append(connection)
             else:
+                if is_ack_overdue(connection.sock):
+                    self.close()  # the idle connections may lead to the same vanished machine
                 connection.sock.close()
 
     def close(self) -> None:
@@ -129,6 +136,8 @@ class _Connection:
         host = origin.host.encode("idna").decode()
         self._authority = Origin(origin.scheme, host, origin.port, None).authority
         self._pid = os.getpid()
+        self._stream = 0
+        self._ack_timeout = AckTimeout(sock, ACK_TIMEOUT_MS)
 
     def is_usable(self) -> bool:
         """Returns whether an idle connection is this process's, still open, and silent."""
@@ -143,22 +152,28 @@ class _Connection:
             pass
         return False
 
-    def send(self, method: str, target: str, headers: Headers, body: bytes) -> None:
-        """Sends a request in a single write, so that the server wakes up only once."""
+    def encode(self, method: str, target: str, headers: Headers, body: bytes) -> bytes:
+        """Starts a request. It is encoded in one piece, so that the server wakes up only once."""
         codec, authority, fields = self.codec, self._authority, []
         for name, value in headers:
             if name == b"host":
                 authority = value
             else:
                 fields.append((name, value.strip(b" \t")))  # codecs reject padded values
-        stream = codec.open(method.encode(), target.encode(), authority, fields)
-        codec.send(stream, body)
-        codec.end(stream)
+        self._stream = codec.open(method.encode(), target.encode(), authority, fields)
+        codec.send(self._stream, body)
+        codec.end(self._stream)
+        return codec.output()
+
+    def send(self, request: bytes, timeout_s: float | None, deadline: float | None) -> None:
+        """Writes an encoded request."""
+        unsent = memoryview(request)
         try:
-            self.sock.sendall(codec.output())
+            while unsent:
+                unsent = unsent[self._wait(self.sock.send, unsent, _shorten(timeout_s, deadline)) :]
         except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
             # A server that rejects a request may respond and close before it has read the body.
-            codec.reset(stream)
+            self.codec.reset(self._stream)
 
     def receive(self, timeout_s: float | None, deadline: float | None) -> WholeResponse:
         """Reads a response.
@@ -168,9 +183,7 @@ class _Connection:
         """
         status, headers, chunks = 0, Headers(), []
         while True:
-            if deadline is not None:
-                self.sock.settimeout(_shorten(timeout_s, deadline))
-            data = self.sock.recv(_READ_BYTES_MAX)
+            data = self._wait(self.sock.recv, _READ_BYTES_MAX, _shorten(timeout_s, deadline))
             for event in self.codec.receive(data):
                 if type(event) is ResponseHead:
                     status, headers = event.status, event.headers
@@ -182,6 +195,28 @@ class _Connection:
                     raise ConnectionError(f"the peer sent invalid HTTP: {event.reason}")
             if not data:
                 raise ConnectionError("the peer closed the connection")
+
+    def _wait(self, operation: Callable[[A], R], argument: A, timeout_s: float | None) -> R:
+        """Runs a read or a write, and interrupts it regularly to check for a vanished peer.
+
+        Raises:
+            OSError: The operation failed or timed out, or the peer has stopped acknowledging data.
+        """
+        left_s = inf if timeout_s is None else timeout_s
+        self._ack_timeout.overdue_count = 0
+        while True:
+            wait_s = min(left_s, self._ack_timeout.interval_s)
+            if self.sock.gettimeout() != wait_s:  # setting it is a system call
+                self.sock.settimeout(wait_s)
+            try:
+                return operation(argument)
+            except TimeoutError as error:
+                left_s -= wait_s
+                if left_s <= 0 or error.errno is not None:  # with an errno, the kernel gave up
+                    raise
+            if self._ack_timeout.check():
+                reset_on_close(self.sock)  # otherwise, the kernel would keep retransmitting
+                raise ConnectionError(UNACKNOWLEDGED)
 
 
 def _shorten(timeout_s: float | None, deadline: float | None) -> float | None:
@@ -195,7 +230,7 @@ def _shorten(timeout_s: float | None, deadline: float | None) -> float | None:
     left_s = deadline - SystemClock.monotonic()
     if left_s <= 0:
         raise TimeoutError("timed out")
-    return min(left_s, timeout_s or _SOCKET_TIMEOUT_S_MAX)
+    return min(left_s, timeout_s or inf)
 
 
 def _close_all(idle: deque[_Connection]) -> None:

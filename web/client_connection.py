@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 from perdure.core import limits
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.web.ack_timeout import UNACKNOWLEDGED, AckTimeout
 from perdure.web.client_limits import ClientLimits
 from perdure.web.codec_interface import (
     Body,
@@ -33,7 +34,14 @@ from perdure.web.codec_interface import (
 from perdure.web.notifications import notify_all
 from perdure.web.read_coalescing import ReadRests
 from perdure.web.request_stream import RequestStream, StreamFailure
-from perdure.web.socket_options import acknowledgement_of, configure, do_nothing, is_host_alive
+from perdure.web.socket_options import (
+    acknowledgement_of,
+    configure,
+    do_nothing,
+    is_ack_overdue,
+    is_host_alive,
+    reset_on_close,
+)
 
 if TYPE_CHECKING:  # Imported lazily, because only clusters need it.
     from perdure.web.delivery_deadline import DeliveryDeadline
@@ -61,10 +69,13 @@ class ClientConnection(asyncio.Protocol):
         self._clock = clock
         self._on_capacity = on_capacity
         self._on_closed = on_closed
+        # Called when the connection is aborted while an ACK is overdue, given an ACK timeout.
+        self.on_unacknowledged: Callable[[], None] = do_nothing
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._acknowledge: Callable[[], None] = do_nothing
         self._delivery_deadline: DeliveryDeadline | None = None
+        self._ack_timeout: AckTimeout | None = None
         self._streams: dict[int, RequestStream] = {}
         self._blocked: dict[int, RequestStream] = {}
         # True if a flush is scheduled or will follow the current events.
@@ -83,6 +94,8 @@ class ClientConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
         self._resume_timer: asyncio.TimerHandle | None = None
+        self._ack_timer: asyncio.TimerHandle | None = None
+        self.is_suspect = False  # True if its machine may have vanished, which retires it.
         self.is_responsive = True  # False while a ping is overdue.
         self.is_closed = False
         # These describe the worker if it opened the connection to us. See ``Arrival``.
@@ -118,6 +131,7 @@ class ClientConnection(asyncio.Protocol):
         """Returns whether the connection has permanently stopped accepting new streams."""
         return (
             self.is_closed
+            or self.is_suspect
             or self.opened_count >= self._limits.requests_per_connection_max
             or len(self._reset_streams) >= limits.RESETS_PER_CONNECTION_MAX
             or not self.codec.is_reusable()
@@ -142,6 +156,8 @@ class ClientConnection(asyncio.Protocol):
         self.opened_count += 1
         if self._rests is not None:
             self._rests.active.add(number)
+        if self._ack_timer is None and self._ack_timeout is not None:
+            self._arm_ack_timer(self._ack_timeout)
         stream.process = self.process
         stream.attach(self, number, self.codec.http_version)
         self._schedule_flush()
@@ -210,6 +226,8 @@ class ClientConnection(asyncio.Protocol):
             self._delivery_deadline = DeliveryDeadline(
                 transport, self._limits.delivery_ms_max, self._on_delivery_timeout, self._clock
             )
+        if self._limits.ack_timeout_ms is not None:
+            self._ack_timeout = AckTimeout(transport, self._limits.ack_timeout_ms)
         self.codec.start()
         self._schedule_flush()
         self._arm_timer()
@@ -244,7 +262,7 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_closed = True
-        for timer in (self._timer, self._ping_timer, self._resume_timer):
+        for timer in (self._timer, self._ping_timer, self._resume_timer, self._ack_timer):
             if timer is not None:
                 timer.cancel()
         if self._delivery_deadline is not None:
@@ -524,13 +542,27 @@ class ClientConnection(asyncio.Protocol):
                 self._transport.abort()
 
     def _on_delivery_timeout(self) -> None:
-        self.close_reason = "the peer didn't acknowledge sent data in time"
-        self._abort()
+        self.drop(UNACKNOWLEDGED)
+
+    def _arm_ack_timer(self, timeout: AckTimeout) -> None:
+        self._ack_timer = self._loop.call_later(timeout.interval_s, self._on_ack_timer, timeout)
+
+    def _on_ack_timer(self, timeout: AckTimeout) -> None:
+        self._ack_timer = None
+        if self._transport is not None and timeout.check():
+            reset_on_close(self._transport)  # Otherwise, the kernel would keep retransmitting.
+            self.drop(UNACKNOWLEDGED)
+        elif self._streams or timeout.overdue_count:
+            self._arm_ack_timer(timeout)
 
     def _abort(self) -> None:
-        self.is_closed = True
-        if self._transport is not None:
-            self._transport.abort()
+        was_closed, self.is_closed = self.is_closed, True
+        if (transport := self._transport) is None:
+            return
+        is_overdue = not was_closed and self._ack_timeout is not None and is_ack_overdue(transport)
+        transport.abort()
+        if is_overdue:
+            self.on_unacknowledged()
 
     def _arm_timer(self) -> None:
         interval = self._limits.keep_alive_interval_ms / 1000

@@ -33,5 +33,7 @@ class ClientLimits(msgspec.Struct, frozen=True):
     """Whether the peer may use Nagle's algorithm, in which case we send TCP ACKs immediately."""
     delivery_ms_max: int | None = None
     """The maximum time for sent data to reach the peer. See ``DeliveryDeadline``."""
+    ack_timeout_ms: int | None = None
+    """How long a TCP ACK may be overdue before the peer is considered gone. See ``AckTimeout``."""
     read_rest_ms: int = 0
     """The delay between reads of a busy connection, or 0 for none. See ``ReadRests``."""

@@ -117,7 +117,7 @@ class Pool:
             self._connections.discard(connection)
             self._closed_statistics += _statistics_of(connection, lost=1)
         self._ready.pop(connection, None)
-        if connection.is_unused:
+        if connection.is_unused and not connection.is_suspect:
             # Reconnecting immediately would overload a peer that closes every new connection.
             self._on_connect_failed(connection.close_reason)
         else:
@@ -158,9 +158,21 @@ class Pool:
         server set on earlier connections.
         """
         connection.codec.streams_max = min(connection.codec.streams_max, self._streams_max)
+        connection.on_unacknowledged = self._retire_connections
         self._connections.add(connection)
         self._connected += 1
         self._version = connection.codec.http_version
+
+    def _retire_connections(self) -> None:
+        """Sends further requests over new connections, and lets those in progress finish.
+
+        If one connection leads to a machine that has vanished, the others may too, and a request
+        would use up its attempts on them.
+        """
+        for connection in list(self._connections):
+            connection.is_suspect = True
+            if not connection.is_closed and connection.stream_count == 0:
+                connection.close()
 
     def _watch_for_pause(self) -> None:
         """Starts a timer that detects process stalls and suspensions while streams are queued."""

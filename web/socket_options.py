@@ -11,12 +11,18 @@ import struct
 import sys
 from collections.abc import Callable
 from functools import partial
+from typing import TypeAlias, cast
 
 from perdure.core.keep_alive import keep_alive_options
+
+Connection: TypeAlias = asyncio.Transport | socket.socket
 
 # Linux's struct tcp_info: tcpi_unacked (segments), tcpi_last_ack_recv (ms), tcpi_rtt (us).
 _INFO_OPTION: int = getattr(socket, "TCP_INFO", 0)
 _TCP_INFO = struct.Struct("=24xI28xI8xI")
+# From the same struct: tcpi_retransmits, tcpi_probes, tcpi_last_data_sent (ms), tcpi_last_ack_recv
+# (ms), tcpi_notsent_bytes.
+_RETRY_INFO = struct.Struct("=2xBB40xI8xI84xI")
 # Values of SO_LINGER: on with a timeout of 0, and off.
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 _DELIVER_ON_CLOSE = struct.pack("ii", 0, 0)
@@ -64,7 +70,7 @@ def dont_delay(transport: asyncio.WriteTransport) -> None:
     transport.set_write_buffer_limits(0)
 
 
-def reset_on_close(transport: asyncio.Transport) -> None:
+def reset_on_close(transport: Connection) -> None:
     """Makes the socket close with a TCP reset, even if the process is killed.
 
     Unsent data is discarded, and the peer can't mistake the reset for the end of a response.
@@ -77,12 +83,12 @@ def deliver_on_close(transport: asyncio.Transport) -> None:
     _set_linger(transport, _DELIVER_ON_CLOSE)
 
 
-def _set_linger(transport: asyncio.Transport, value: bytes) -> None:
+def _set_linger(transport: Connection, value: bytes) -> None:
     if (sock := _tcp_socket(transport)) is not None:
         _set_option(sock, socket.SOL_SOCKET, socket.SO_LINGER, value)
 
 
-def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
+def ack_silence(transport: Connection) -> tuple[float, float] | None:
     """Returns the time since the peer's last ACK and the round-trip time, both in seconds.
 
     Returns None if all sent data has been acknowledged, or if TCP statistics aren't available.
@@ -91,6 +97,19 @@ def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
         return None
     unacknowledged, silence_ms, round_trip_us = reported
     return (silence_ms / 1e3, round_trip_us / 1e6) if unacknowledged else None
+
+
+def is_ack_overdue(transport: Connection) -> bool:
+    """Returns whether the kernel is retrying a delivery, and its last attempt is unanswered.
+
+    That attempt is a retransmission, or a probe if the peer's receive window is full. A slow reader
+    answers both. Returns False if TCP statistics aren't available.
+    """
+    if (reported := _read_tcp_info(transport, _RETRY_INFO)) is None:
+        return False
+    retransmits, probes, since_sent_ms, silence_ms, unsent_bytes = reported
+    # Keep-alive probes are counted too, but they are sent only if there is no data to deliver.
+    return bool((retransmits and since_sent_ms < silence_ms) or (probes and unsent_bytes))
 
 
 def is_host_alive(transport: asyncio.Transport, since_s: float) -> bool:
@@ -118,8 +137,12 @@ def socket_of(transport: asyncio.BaseTransport) -> socket.socket | None:
     return sock
 
 
-def _tcp_socket(transport: asyncio.Transport) -> socket.socket | None:
-    sock = socket_of(transport)
+def _tcp_socket(transport: Connection) -> socket.socket | None:
+    # Sockets from gevent don't subclass the standard one, nor do transports from uvloop.
+    if hasattr(transport, "get_extra_info"):
+        sock = socket_of(cast(asyncio.Transport, transport))
+    else:
+        sock = transport
     return None if sock is None or sock.family == _AF_UNIX else sock
 
 
@@ -130,15 +153,16 @@ def _set_option(sock: socket.socket, level: int, option: int, value: int | bytes
         pass
 
 
-def _read_tcp_info(transport: asyncio.Transport) -> tuple[int, int, int] | None:
+def _read_tcp_info(
+    transport: Connection, layout: struct.Struct = _TCP_INFO
+) -> tuple[int, ...] | None:
     sock = _tcp_socket(transport)
     if sock is None or sys.platform != "linux":
         return None
     try:
-        reported = sock.getsockopt(socket.IPPROTO_TCP, _INFO_OPTION, _TCP_INFO.size)
+        reported = sock.getsockopt(socket.IPPROTO_TCP, _INFO_OPTION, layout.size)
     except OSError:
         return None
-    if len(reported) < _TCP_INFO.size:  # sandboxes that emulate Linux may report less
+    if len(reported) < layout.size:  # sandboxes that emulate Linux may report less
         return None
-    unacknowledged, silence_ms, round_trip_us = _TCP_INFO.unpack(reported)
-    return unacknowledged, silence_ms, round_trip_us
+    return layout.unpack(reported)

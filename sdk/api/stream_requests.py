@@ -14,10 +14,11 @@ from perdure.proto.error_source import find_source, is_proxy_failure
 from perdure.proto.stream_frames import Writer
 from perdure.sdk.errors import TerminalError, Unreachable
 from perdure.sdk.runtime.stream_address import local_servers
+from perdure.web.ack_timeout import ACK_TIMEOUT_MS
 from perdure.web.buffered_response import fetch
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec
-from perdure.web.connection_pool import HttpClient
+from perdure.web.connection_pool import ClientLimits, HttpClient
 from perdure.web.request_stream import Origin, StreamFailure
 
 # Retry delays, reset by each new attempt. While the invocation is waiting for an attempt, we retry
@@ -56,6 +57,7 @@ class StreamRequests:
         self._http = HttpClient(
             partial(make_client_codec, "auto"),
             SystemEntropy(),
+            limits=ClientLimits(ack_timeout_ms=ACK_TIMEOUT_MS),
             make_tls=ssl.create_default_context,
             in_process=local_servers,
         )
