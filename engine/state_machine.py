@@ -282,6 +282,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case PatchState():
             objects.patch_state(context, command)
         case Announce():
+            context.store.note_idle()
             context.actions.append(
                 LeaderAnnounced(command.epoch, command.incarnation, context.store.time_ms)
             )
@@ -302,7 +303,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case ReleaseFork():
             forks.release(context, command)
         case CompareTables():
-            pass  # The record only marks the LSN at which replicas compare their tables.
+            context.store.note_idle()  # It only marks the LSN at which replicas compare tables.
         case AdoptRules():
             ruleset.adopt(context, command)
         case RefreshPools():
@@ -342,6 +343,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():
             erasure.apply_command(context, command)
         case DataLoss():
+            context.store.note_idle()
             data_loss_recovery.renumber_messages(context, command)
         case PeerDataLoss():
             data_loss_recovery.on_peer_data_loss(context, command)

@@ -550,11 +550,12 @@ class Startup:
 
             await self._watch_for_crashes(metadata.identity)
             assert stores.snapshots is not None
+            cluster = metadata.cluster.ports(self._supervisor, self._health.report_progress)
             runtime, others = make_cluster_runtime(
                 metadata.identity,
                 ports,
                 options,
-                stores.snapshots.add_snapshot_ports(metadata.cluster.ports(self._supervisor)),
+                stores.snapshots.add_snapshot_ports(cluster),
                 (stores.registry, stores.authenticators.store, stores.rule_store),
                 accept=lambda process, is_local: programs.get().accept(process, is_local),
             )

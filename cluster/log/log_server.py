@@ -288,6 +288,15 @@ class LogServer:
             return Records(lower, tuple(held.records))
         return Records(min(held.first_offset or upper, upper), ())
 
+    def read_synced(self, key: SegmentKey, offset: int) -> bytes | None:
+        """Returns a synced record even if it is uncommitted, or None if this replica lacks it.
+
+        Raises:
+            LogDamaged: The log file can't be read.
+        """
+        held = self._writer.wal.read_records(key, offset, offset + 1, READ_CHUNK_BYTES_MAX)
+        return held.records[0] if held.records else None
+
     def _readable(self, segment: Segment) -> int:
         """Returns the offset just past the last readable record.
 

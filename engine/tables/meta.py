@@ -39,6 +39,8 @@ class Meta(msgspec.Struct, frozen=True, array_like=True):
     apply_version: int = 1
     # The first release that supports ``apply_version``.
     apply_release: str = ""
+    # The time of the last work, if later records did none. Releases before 0.11.0 drop this.
+    worked_ms: int | None = None
 
 
 def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:

@@ -205,6 +205,18 @@ class PartitionStore(Layers):
         self.may_repeat = meta.may_repeat
         self.apply_version = meta.apply_version
         self.apply_release = meta.apply_release
+        # The LSN of the last record that did no work, and the time of the last work before it.
+        self._idle = None if meta.worked_ms is None else (meta.applied_lsn, meta.worked_ms)
+
+    @property
+    def worked_ms(self) -> int:
+        """The time of the last record, ignoring those that an idle cluster also appends."""
+        idle = self._idle
+        return idle[1] if idle is not None and idle[0] == self.applied_lsn else self.time_ms
+
+    def note_idle(self) -> None:
+        """Excludes the record that is being applied from ``worked_ms``."""
+        self._idle = self.applied_lsn + 1, self.worked_ms
 
     def next_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Finds the first object in ``[lower, upper)`` that has state or invocations.
@@ -278,6 +290,7 @@ class PartitionStore(Layers):
             self.may_repeat,
             self.apply_version,
             self.apply_release,
+            self.worked_ms if self.worked_ms != self.time_ms else None,
         )
         return Flush(self.kv_store, self.frozen, meta)
 

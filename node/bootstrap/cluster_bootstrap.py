@@ -139,7 +139,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
     def identity(self) -> Identity:
         return identity_of(self.joined)
 
-    def ports(self, supervisor: Supervisor) -> ClusterPorts:
+    def ports(self, supervisor: Supervisor, show_progress: Callable[[str], None]) -> ClusterPorts:
         """Bundles the metadata store, transport and callbacks that this node's partitions need."""
         return ClusterPorts(
             joined=self.joined,
@@ -147,6 +147,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
             transport=self.fabric,
             listen=self.fabric.listen,
             supervisor=supervisor,
+            show_progress=show_progress,
             on_nodes=self._on_nodes,
         )
 

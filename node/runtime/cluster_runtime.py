@@ -1,7 +1,8 @@
 """The runtime for a node in a cluster, where partition leadership moves between nodes.
 
-Startup order matters. First, all request handlers are registered. Next, the transport starts to
-accept connections. Only then does the node follow or lead any partition.
+Startup order matters. First, the request handlers are registered. Next, the transport starts to
+accept connections, and the node checks that no restore has replaced the cluster. Only then does it
+serve its log, and follow or lead any partition.
 
 The runtime's ``gateway`` attribute routes each request to the partition's current leader.
 """
@@ -63,6 +64,7 @@ from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
 from perdure.node.snapshots.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
 from perdure.node.snapshots.marks import Marks
+from perdure.node.snapshots.replacement_check import Replacement, ReplacementCheck
 from perdure.node.snapshots.snapshot_source import SnapshotSource
 from perdure.node.snapshots.writer import SnapshotWriter
 from perdure.storage.kv_store import LmdbStore
@@ -91,6 +93,10 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     backup_settings: BackupSettings | None = None
     # The clock to correct, if the snapshot writer already uses one.
     clock: ClusterClock | None = None
+    # Looks for a restore that has taken over the snapshot destination.
+    find_replacement: Callable[[], Awaitable[Replacement | None]] | None = None
+    # Receives the reason for a wait during startup, and an empty string when the wait is over.
+    show_progress: Callable[[str], None] = lambda _reason: None
     # Called with the node registers whenever they change.
     on_nodes: Callable[[Nodes], None] = lambda _nodes: None
 
@@ -138,6 +144,7 @@ class ClusterRuntime(Runtime):
         Opens storage and starts serving other nodes. The replicas then begin to follow or lead.
 
         Raises:
+            SnapshotForeign: A restore has replaced the cluster.
             PerdureError: The data directory is unusable, or the metadata store is unreachable.
         """
         self._open_storage()
@@ -179,7 +186,7 @@ class ClusterRuntime(Runtime):
             self._options.comparison_ms,
         )
         self._watch_registers()
-        await cluster.listen()
+        await self._listen_unless_replaced()
         await self.plane.start()
         for callback in (self._raise_apply_version, self._measure_load, self._log_mover.check):
             self.plane.gossiper.on_tick(callback)
@@ -188,8 +195,18 @@ class ClusterRuntime(Runtime):
             cluster.supervisor.start("comparison", self.table_comparer.run()),
         ]
 
-    def _serve_peers(self) -> None:
+    async def _listen_unless_replaced(self) -> None:
+        cluster, clock, entropy = self._cluster, self._machine_clock, self._ports.entropy
+        check = ReplacementCheck(self.plane, self._stores, self.log_server, clock, entropy)
+        await cluster.listen()
+        if not self.is_read_only:
+            self.plane.gossiper.on_tick(check.watch_leaders)
+            if cluster.find_replacement and (replacement := await cluster.find_replacement()):
+                await check.run(replacement, cluster.show_progress)
+        # Any earlier, and a peer that skipped the check could use this log to run handlers.
         LogServerRpc(self.log_server, self._transport)
+
+    def _serve_peers(self) -> None:
         self._transport.serve(LeaderStarted, self._on_leader_started)
         PartitionRpc(self.partitions, self._transport)
         TableServer([local.processor for local in self.partitions], self._transport)

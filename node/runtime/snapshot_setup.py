@@ -46,7 +46,7 @@ from perdure.node.runtime.modes import as_cluster
 from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
-from perdure.node.snapshots.generations import OwnGeneration, open_folder
+from perdure.node.snapshots.generations import Generation, OwnGeneration, open_folder
 from perdure.node.snapshots.ownership import Ownership
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.recovered_generation import RecoveredGeneration
@@ -76,6 +76,7 @@ if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's st
     from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
     from perdure.node.snapshots.cluster_backup import ClusterBackup
     from perdure.node.snapshots.cluster_snapshot import ClusterSnapshots
+    from perdure.node.snapshots.replacement_check import Replacement
 
 log = logger("snapshots")
 
@@ -304,6 +305,7 @@ class NodeSnapshots:
             snapshot_source=self._make_source(),
             snapshot_writer=self._writer,
             backup_settings=self._settings,
+            find_replacement=self._find_replacement,
             clock=self._clock,
         )
 
@@ -335,7 +337,7 @@ class NodeSnapshots:
             context.disk, history, config.destination, fingerprint, has_chains=has_chains
         ).check
         if not self._config.read_only:
-            await self._check_not_replaced(self._store, self._run)
+            await self._check_not_replaced(self._run)
 
     def start(
         self,
@@ -429,15 +431,27 @@ class NodeSnapshots:
 
     # --- Parts ----------------------------------------------------------------------------------
 
-    async def _check_not_replaced(self, store: OwnGeneration, run: Run) -> None:
-        url = self._config.snapshots.destination
+    async def _find_successor(self) -> Generation | None:
+        """Returns the generation of a restore that has taken over, unless the store is down."""
+        if self._store is None:
+            return None
         try:
             async with asyncio.timeout(REPLACEMENT_CHECK_MS / 1000):
-                successor = await run_in_executor(self._transfer_threads, store.find_replacement)
+                return await run_in_executor(self._transfer_threads, self._store.find_replacement)
         except (TimeoutError, PerdureError) as error:
+            url = self._config.snapshots.destination
             reason = str(error) or "the object store didn't respond in time"
             log.warning("snapshots.store.unchecked", destination=url, reason=reason)
-            return
+            return None
+
+    async def _find_replacement(self) -> "Replacement | None":
+        from perdure.node.snapshots.replacement_check import Replacement
+
+        url, successor = self._config.snapshots.destination or "", await self._find_successor()
+        return Replacement(url, successor.number, successor.created_ms) if successor else None
+
+    async def _check_not_replaced(self, run: Run) -> None:
+        url, successor = self._config.snapshots.destination, await self._find_successor()
         # A node that has worked since may be production, and the restored one a stray copy.
         if successor is not None and run.worked_ms <= successor.created_ms:
             raise SnapshotForeign(

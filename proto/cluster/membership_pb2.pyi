@@ -150,3 +150,15 @@ class Offered(_message.Message):
     partition: int
     epoch: int
     def __init__(self, partition: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
+
+class GetLastWork(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class LastWork(_message.Message):
+    __slots__ = ("is_serving", "worked_ms")
+    IS_SERVING_FIELD_NUMBER: _ClassVar[int]
+    WORKED_MS_FIELD_NUMBER: _ClassVar[int]
+    is_serving: bool
+    worked_ms: int
+    def __init__(self, is_serving: _Optional[bool] = ..., worked_ms: _Optional[int] = ...) -> None: ...
