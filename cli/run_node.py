@@ -18,7 +18,7 @@ from perdure.cli.output import print_error
 from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import PerdureError
+from perdure.core.errors import PerdureError, SnapshotForeign
 from perdure.core.unix_sockets import ADMIN_SOCKET
 from perdure.node.config.ignored_settings import Ignored, check_ignored, find_too_late, server_mode
 from perdure.node.config.logging_setup import start_logging
@@ -188,7 +188,9 @@ def _run_worker(
         )
     except PerdureError as error:
         print_error(f"{config.node_name}: {error.message}", error.code)
-        return exit_codes.exit_code(error)
+        # The supervisor would retry after the usual code, although a restart can't fix this.
+        is_permanent = isinstance(error, SnapshotForeign)
+        return exit_codes.START if is_permanent else exit_codes.exit_code(error)
     except Exception:  # bulkhead: an engine process has to print its own failure
         traceback.print_exc()
         return exit_codes.BUG

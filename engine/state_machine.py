@@ -239,6 +239,12 @@ def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
     pools.plan_wakeups(context, tree)
 
 
+def _announce(context: ApplyContext, command: Announce) -> None:
+    store = context.store
+    store.note_idle()
+    context.actions.append(LeaderAnnounced(command.epoch, command.incarnation, store.time_ms))
+
+
 def _dispatch(context: ApplyContext, command: Command) -> Outcome:
     match command:
         case Effects():
@@ -282,10 +288,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case PatchState():
             objects.patch_state(context, command)
         case Announce():
-            context.store.note_idle()
-            context.actions.append(
-                LeaderAnnounced(command.epoch, command.incarnation, context.store.time_ms)
-            )
+            _announce(context, command)
         case CompletePromise():
             return complete_for_operator(context, command)
         case Publish():
@@ -343,7 +346,6 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():
             erasure.apply_command(context, command)
         case DataLoss():
-            context.store.note_idle()
             data_loss_recovery.renumber_messages(context, command)
         case PeerDataLoss():
             data_loss_recovery.on_peer_data_loss(context, command)

@@ -20,7 +20,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataUnavailable, PerdureError, SnapshotForeign, Unreachable
 from perdure.core.structured_logging import logger
-from perdure.engine.commands.commands import Announce, CompareTables, DataLoss, decode_command
+from perdure.engine.commands.commands import Announce, CompareTables, decode_command
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.storage.wal_format import decode_record
 
@@ -159,7 +159,7 @@ def _logged_ms(server: LogServer) -> int:
             if (stored := server.read_synced(key, offset)) is None:
                 break
             record, _ = decode_record(stored, 0)
-            if not isinstance(decode_command(record.payload), Announce | DataLoss | CompareTables):
+            if not isinstance(decode_command(record.payload), Announce | CompareTables):
                 latest_ms = max(latest_ms, record.created_at_ms)
                 break
     return latest_ms
