@@ -215,7 +215,8 @@ def test_cluster_with_a_stalling_leader_keeps_backing_up():
         life = world.lives()[1]
         stalling = asyncio.ensure_future(stall_often(world, life))
         try:
-            assert await world.worst_lag_ms(60) < 30_000
+            assert await world.worst_lag_ms(60) < 15_000
+            assert any(local.leader.is_leading for local in life.host.partitions)
         finally:
             stalling.cancel()
             world.loop.continue_owner(life)
@@ -234,14 +235,19 @@ def test_one_stall_pauses_a_nearby_cluster_for_only_250_ms(stalled):
         with timing_pauses() as pauses:
             assert await world.worst_lag_ms(5) < 3_000
             assert max(pauses) < 0.01
-            life, observer = world.lives()[stalled], world.lives()[2].host.marks
-            await world.write()
-            while observer._pause is None:
-                await asyncio.sleep(0.0001)
-            world.loop.stop_owner(life)
-            await asyncio.sleep(0.26)
-            assert observer._pause is None
-            world.loop.continue_owner(life)
+            life, writer = world.lives()[stalled], world.lives()[0].host.marks
+            take = writer.take
+
+            async def take_and_stall(*arguments):
+                writer.take = take
+                # The stall begins while the requests are on their way.
+                world.loop.call_later(0.0001, world.loop.stop_owner, life, context=world.context)
+                world.loop.call_later(0.9, world.loop.continue_owner, life, context=world.context)
+                return await take(*arguments)
+
+            writer.take = take_and_stall
+            await world.worst_lag_ms(10)
+        assert max(pauses) == pytest.approx(0.25, abs=0.01)
 
     play(body)
 
