@@ -13,6 +13,7 @@ import pytest
 from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
+from tests.support.snapshot_generations import SECOND
 from tests.system.process.calls import request
 from tests.system.process.counters import Counters
 from tests.system.process.crash import load
@@ -21,8 +22,12 @@ from tests.system.process.processes import EXIT_CONFIGURATION
 from tests.system.process.two_zones import COUNTER_PROGRAM
 from tests.system.process.worker_processes import WorkersProcess, WorkersRun
 
+from perdure.cli import exit_codes
+from perdure.core.clock import SystemClock
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
+from perdure.node.snapshots.generations import read_generations, start_generation
 from perdure.server.engine_processes.config import MARKER
+from perdure.storage.object_store import DirectoryStore
 
 _WORKERS = 2
 
@@ -121,6 +126,27 @@ def test_clean_stop_under_load_saves_every_acknowledged_call(tmp_path: Path) -> 
         service.start()
         server.start()
         asyncio.run(play())
+
+
+@pytest.mark.long
+def test_replaced_machine_exits_until_it_has_a_new_destination(tmp_path: Path) -> None:
+    server = WorkersProcess(tmp_path, _WORKERS, free_ports(_WORKERS * PORTS_PER_ENGINE_PROCESS))
+
+    async def back_up(bucket: str) -> None:
+        server.environment["PERDURE_SNAPSHOTS__DESTINATION"] = (tmp_path / bucket).as_uri()
+        server.start()
+        await server.wait_spread()
+        assert await asyncio.to_thread(server.terminate) == 0, server.log_tail()
+        assert read_generations(DirectoryStore(tmp_path / bucket))
+
+    with closing(server):
+        asyncio.run(back_up("old"))
+        store = DirectoryStore(tmp_path / "old")
+        start_generation(store, SECOND, read_generations(store)[0], None, SystemClock().now_ms())
+        server.start()
+        assert server.wait_exit() == exit_codes.START, server.log_tail()
+        assert "has been replaced" in server.log()
+        asyncio.run(back_up("new"))
 
 
 async def _check_admin(run: WorkersRun) -> None:
