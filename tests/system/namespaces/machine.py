@@ -146,7 +146,7 @@ class Network:
 
     def close(self) -> None:
         self._process.kill()
-        self._process.wait()
+        self._process.communicate()  # This also closes the pipes.
 
     def _send(self, command: dict[str, Any]) -> Any:
         assert self._process.stdin is not None
