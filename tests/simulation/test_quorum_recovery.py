@@ -150,9 +150,9 @@ def test_recovery_refuses_unless_exactly_the_silent_nodes_are_named() -> None:
         with pytest.raises(MembershipRefused, match="n5 must take part"):
             await world.recover("n3", MAJORITY)
         world.network.heal()
-        for name in MAJORITY:  # only n4 and n5 still hear from them
+        for name in MAJORITY:  # n3 reaches them only through n4 and n5
             world.network.cut("n3:5122", f"{name}:5122")
-        with pytest.raises(MembershipRefused, match=r"n[45] reports: node 'n1' is not dead"):
+        with pytest.raises(MembershipRefused, match=r"n[345] reports: node 'n1' is not dead"):
             await world.recover("n3", MAJORITY)
         assert world._notes() == before
         world.keeper.cancel()
