@@ -553,6 +553,8 @@ def _find_requested(status: Document, before: set[object]) -> Document | None:
         return fresh[0]
     if status.get("is_taking"):
         return None
-    if (failure := status.get("last_failure")) or not fresh:
+    # Release 0.10.0 has only `last_failure`, which also reports failed increments.
+    failure = status.get("set_failure", status.get("last_failure"))
+    if failure or not fresh:
         raise click.ClickException(str(failure or "no snapshot set was created"))
     return fresh[0]

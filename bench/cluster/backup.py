@@ -115,7 +115,7 @@ def _watch_lag(cluster: Perdure, condition: _Condition, calls: Future[list[Outco
         time.sleep(_POLL_SECONDS)
         worst = max(worst, _read_status(cluster), key=itemgetter("backup_lag_ms"))
     what, seconds = f"{condition.name}: worst lag of the backup, s", worst["backup_lag_ms"] / 1000
-    return Row(what, seconds, condition.lag_seconds_max, note=worst.get("backup_failure", ""))
+    return Row(what, seconds, condition.lag_seconds_max, note=worst.get("last_failure", ""))
 
 
 def _describe_calls(title: str, outcomes: Sequence[Outcome]) -> Iterator[Row]:

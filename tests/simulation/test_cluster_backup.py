@@ -284,7 +284,7 @@ def test_void_mark_is_not_reported_as_the_failure_of_a_set():
             await world.eventually(lambda: scheduler.statistics().backup.failure)
             document = await world.run_inside(life, scheduler.create())
             status = msgspec.to_builtins(await get_snapshots(context, None))
-        assert "too slow" in status["backup_failure"]
+        assert "too slow" in status["last_failure"]
         earlier = {each.name for each in scheduler.sets if each != document}
         assert _find_requested(status, earlier)["name"] == document.name
 

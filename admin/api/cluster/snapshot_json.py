@@ -44,8 +44,10 @@ class Snapshots(msgspec.Struct, kw_only=True):
     `writable_nodes` lists the nodes that are not in read-only mode.
 
     `backup_lag_ms` is the age of the oldest change that a restore would lose, or 0 if there is
-    none. It is present only with continuous backup. `backup_failure` explains why the last
-    increment wasn't saved, whereas `last_failure` concerns snapshot sets.
+    none. It is present only with continuous backup.
+
+    `set_failure` explains why the last snapshot set failed, and is null if it didn't.
+    `last_failure` is the same failure or, if there is none, that of continuous backup.
     """
 
     destination: str | None
@@ -58,7 +60,7 @@ class Snapshots(msgspec.Struct, kw_only=True):
     last_failure: Given[str] = UNSET
     writable_nodes: Given[list[str]] = UNSET
     backup_lag_ms: Given[Count] = UNSET
-    backup_failure: Given[str] = UNSET
+    set_failure: Given[str | None] = UNSET
 
 
 class SnapshotStarted(msgspec.Struct):

@@ -47,10 +47,10 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
         stored_bytes=statistics.stored_bytes,
         sets=[set_json(document, scheduler.pins.known) for document in scheduler.sets],
         fault=given(statistics.fault),
-        last_failure=given(statistics.last_failure),
+        last_failure=given(statistics.last_failure or (backup.failure if backup else None)),
         writable_nodes=_writable_nodes(context),
         backup_lag_ms=given(backup.lag_ms if backup else None),
-        backup_failure=given(backup.failure if backup else None),
+        set_failure=statistics.last_failure,
     )
 
 

@@ -132,7 +132,7 @@ function Snapshots() {
   }
   const latest = found.sets[0];
   const pinned = found.sets.filter((/** @type {any} */ each) => each.pin).length;
-  const trouble = found.fault ?? found.last_failure ?? found.backup_failure;
+  const trouble = found.fault ?? found.last_failure;
   return html`<section aria-labelledby="snapshots">
     <header class="section-head"><h2 id="snapshots">Snapshots</h2><span class="space"></span>
       ${found.destination && may("cluster") && html`<button type="button" class="in-row" disabled=${found.is_taking} onClick=${take}>${found.is_taking ? "Taking snapshot …" : "Take snapshot"}</button>`}</header>
