@@ -142,7 +142,8 @@ class Fabric:
         self._inbound: dict[NodeId, Session] = {}
         self._accepted_count = 0
         self._inbound_numbers: dict[NodeId, int] = {}  # that count, for each node's last session
-        self._short_sessions: set[Session] = set()  # for requests to addresses, and for probes
+        # For requests to addresses, and for probes. A set's order would vary between simulations.
+        self._short_sessions: dict[Session, None] = {}
         self._shared = SharedSessions(self._short_session, partial(self._start, "fabric.shared"))
         self._closing: dict[NodeId, asyncio.Event] = {}
         self._streams: dict[FrameStream, Peer] = {}  # streams that this node serves or relays
@@ -601,11 +602,11 @@ class Fabric:
                 self._close_streams(lambda peer: peer == session.peer)
 
     async def _run_short_session(self, session: Session) -> None:
-        self._short_sessions.add(session)
+        self._short_sessions[session] = None
         try:
             await session.run()
         finally:
-            self._short_sessions.discard(session)
+            del self._short_sessions[session]
             session.fail_pending()
 
     async def _serve_stream(self, stream: FrameStream, peer: Peer, purpose: Purpose) -> None:
