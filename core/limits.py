@@ -243,7 +243,7 @@ SNAPSHOT_CUT_MS = 30_000
 INCREMENT_BYTES = 8 * MIB
 # If more than this is waiting for the object store, it is dropped in favour of a new snapshot set.
 INCREMENTS_WAITING_BYTES_MAX = 64 * MIB
-# Maximum time for which a cluster's partitions are paused for the cut.
+# Maximum time for which a cluster's partitions are paused for the first attempt at a cut.
 SNAPSHOT_PAUSE_MS = 1_000
 # How long a node retains the cut while waiting for the request to upload it.
 SNAPSHOT_KEEP_MS = 60_000

@@ -14,8 +14,9 @@ applying records and each has exactly one leader. Side effects follow only from 
 a record that is missing from the snapshot has had no effect yet. The snapshot also contains every
 write that was acknowledged before it was requested.
 
-If the coordinator fails, each node resumes after a timeout and the snapshot fails. The coordinator
-verifies the cut against the partitions' message counters (``check_cut``).
+If the coordinator fails or is too slow, each node resumes after a timeout, and then refuses to
+freeze. Consistency therefore doesn't depend on the timeout, which may differ between nodes. The
+coordinator verifies the cut against the partitions' message counters (``check_cut``).
 """
 
 import asyncio
@@ -50,6 +51,7 @@ class _Cut(msgspec.Struct, eq=False):
 
     token: int
     partitions: list[LocalPartition]
+    pause_ms: int
     is_holding: bool = True
     is_paused: bool = False
     is_over: bool = False
@@ -85,19 +87,20 @@ class SnapshotBarrier:
         transport.serve(ReleaseCut, lambda _peer, message, _respond: self.release(message.token))
 
     async def step(
-        self, token: int, step: str, partitions: Sequence[int]
+        self, token: int, step: str, partitions: Sequence[int], pause_ms: int = 0
     ) -> tuple[MessageCounters, ...]:
         """Runs the *hold*, *pause* or *freeze* step of the barrier protocol.
 
-        ``token`` identifies the snapshot. *Freeze* returns the partitions' message counters, which
-        the coordinator checks for consistency. The other steps return an empty tuple.
+        ``token`` identifies the snapshot, and ``pause_ms`` overrides the limit of its pause.
+        *Freeze* returns the partitions' message counters, which the coordinator checks for
+        consistency. The other steps return an empty tuple.
 
         Raises:
             PerdureError: The step failed, which aborts the snapshot.
         """
         try:
             if step == HOLD:
-                return await self._hold(token, partitions)
+                return await self._hold(token, partitions, pause_ms or SNAPSHOT_PAUSE_MS)
             cut = self._current(token)
             if step == PAUSE:
                 return self._pause(cut)
@@ -145,14 +148,16 @@ class SnapshotBarrier:
 
     # --- Steps ----------------------------------------------------------------------------------
 
-    async def _hold(self, token: int, partitions: Sequence[int]) -> tuple[MessageCounters, ...]:
+    async def _hold(
+        self, token: int, partitions: Sequence[int], pause_ms: int
+    ) -> tuple[MessageCounters, ...]:
         self._check_open()
         if self._writer.is_generation_outdated():
             raise PartitionUnavailable("this node is still switching to a new snapshot generation")
         if self._writer.is_busy:
             raise SnapshotsUnavailable(BUSY)
         led = [self._led_partition(partition) for partition in partitions]
-        cut = self._cut = _Cut(token, led)
+        cut = self._cut = _Cut(token, led, pause_ms)
         self._writer.is_busy = True
         self._expire(cut, SNAPSHOT_CUT_MS)
         await self._wait(cut, start_all([item.hold_flushes for item in cut.processors]))
@@ -164,7 +169,7 @@ class SnapshotBarrier:
         cut.is_paused = True
         for processor in cut.processors:
             processor.pause()
-        self._expire(cut, SNAPSHOT_PAUSE_MS)
+        self._expire(cut, cut.pause_ms)
         return ()
 
     async def _freeze(self, cut: _Cut) -> tuple[MessageCounters, ...]:
@@ -269,7 +274,9 @@ class SnapshotBarrier:
             if request.token not in self._queued:
                 raise SnapshotsUnavailable("snapshot aborted by the node that requested it")
             self._queued.remove(request.token)
-            return CutDone(await self.step(request.token, request.step, request.partitions))
+            return CutDone(
+                await self.step(request.token, request.step, request.partitions, request.pause_ms)
+            )
 
         self._queued.add(request.token)
         self._replies.start(work(), respond)

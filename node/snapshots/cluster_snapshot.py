@@ -38,6 +38,8 @@ from perdure.node.snapshots.writer import BUSY
 # attempts. A hand-over takes less than a second, and a failover a few seconds.
 SNAPSHOT_LEADER_WAIT_MS = 10_000
 SNAPSHOT_LEADER_RETRY_MS = 500
+# The limit of the pause, once ``SNAPSHOT_PAUSE_MS`` has proved too short for a set.
+SNAPSHOT_PAUSE_MS_MAX = ROUTE_REQUEST_TIMEOUT_MS
 # Timeout for a node to copy and upload the partitions that it leads.
 SNAPSHOT_STORE_MS = 6 * 3_600_000
 # A leader that has failed this many sets since the last complete one loses its partitions.
@@ -65,6 +67,24 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
     partition_count: int
     # Returns whether all nodes support continuous backup.
     is_upgraded: Callable[[], bool] = lambda: False
+
+
+class _Attempt(msgspec.Struct):
+    """One attempt to take a set."""
+
+    token: int
+    pause_ms: int
+    leaders: Mapping[NodeId, Sequence[int]] = {}
+    # When the leaders were asked to pause. None before that, and once they have all frozen.
+    paused_at: float | None = None
+
+    def is_overdue(self) -> bool:
+        """Returns whether a leader may have resumed by itself."""
+        now = asyncio.get_running_loop().time()
+        return self.paused_at is not None and now - self.paused_at >= self.pause_ms / 1000
+
+    def needs_longer_pause(self) -> bool:
+        return self.pause_ms < SNAPSHOT_PAUSE_MS_MAX and self.is_overdue()
 
 
 class ClusterSnapshots:
@@ -137,18 +157,25 @@ class ClusterSnapshots:
         """Takes and publishes a consistent snapshot of every partition.
 
         ``cut`` is called once all leaders are ready, and must freeze them. Returns the snapshots
-        and its result. Retries for a few seconds if a partition's leader is unavailable.
+        and its result. Retries for a few seconds if a partition's leader is unavailable. If
+        the cluster is too slow for the usual pause, retries with a longer one.
 
         Raises:
             PerdureError: The snapshot set couldn't be completed.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000
+        pause_ms = SNAPSHOT_PAUSE_MS
         while True:
+            attempt = _Attempt(self._ports.entropy.bits(_TOKEN_BITS), pause_ms)
             try:
-                return await self._take_once(pinned, cut)
-            except (PartitionUnavailable, Unreachable) as error:
-                if loop.time() >= deadline:
+                return await self._take_once(attempt, pinned, cut)
+            except PerdureError as error:
+                if attempt.needs_longer_pause():
+                    pause_ms = SNAPSHOT_PAUSE_MS_MAX
+                elif not isinstance(error, PartitionUnavailable | Unreachable):
+                    raise
+                elif loop.time() >= deadline:
                     raise SnapshotsUnavailable(
                         "a snapshot needs the leaders of all partitions, and one is still "
                         f"unavailable after {SNAPSHOT_LEADER_WAIT_MS // 1000} s: {error.message}. "
@@ -159,23 +186,24 @@ class ClusterSnapshots:
     # --- Steps ----------------------------------------------------------------------------------
 
     async def _take_once(
-        self, pinned: frozenset[str], cut: Callable[[Freeze], Awaitable[T]]
+        self, attempt: _Attempt, pinned: frozenset[str], cut: Callable[[Freeze], Awaitable[T]]
     ) -> tuple[list[SetMember], T]:
-        leaders = self.leaders()
-        token = self._ports.entropy.bits(_TOKEN_BITS)
+        attempt.leaders, token = self.leaders(), attempt.token
 
         async def freeze() -> tuple[int, ...]:
-            await self._step(leaders, token, PAUSE)
-            counters = await self._step(leaders, token, FREEZE)
+            attempt.paused_at = asyncio.get_running_loop().time()
+            await self._step(attempt, PAUSE)
+            counters = await self._step(attempt, FREEZE)
+            attempt.paused_at = None
             check_cut(counters)
             return tuple(each.lsn for each in sorted(counters, key=lambda each: each.partition))
 
         try:
-            await self._step(leaders, token, HOLD)
+            await self._step(attempt, HOLD)
             result = await cut(freeze)
-            members = await self._on_all(leaders, lambda node, _: self._store(node, token, pinned))
+            members = await self._on_all(attempt, lambda node, _: self._store(node, token, pinned))
         except BaseException:  # bulkhead: resumes all nodes, then raises the error again
-            for node in leaders:
+            for node in attempt.leaders:
                 self._release(node, token)
             raise
         self._failures.clear()
@@ -191,16 +219,14 @@ class ClusterSnapshots:
             by_leader.setdefault(node, []).append(partition)
         return by_leader
 
-    async def _step(
-        self, leaders: Mapping[NodeId, Sequence[int]], token: int, step: str
-    ) -> list[MessageCounters]:
+    async def _step(self, attempt: _Attempt, step: str) -> list[MessageCounters]:
         return await self._on_all(
-            leaders, lambda node, partitions: self._request_step(node, token, step, partitions)
+            attempt, lambda node, partitions: self._request_step(node, attempt, step, partitions)
         )
 
     async def _on_all(
         self,
-        leaders: Mapping[NodeId, Sequence[int]],
+        attempt: _Attempt,
         request_node: Callable[[NodeId, Sequence[int]], Awaitable[Sequence[T]]],
     ) -> list[T]:
         """Calls ``request_node`` for all leaders concurrently, and concatenates the results.
@@ -209,12 +235,14 @@ class ClusterSnapshots:
         """
         requests = [
             asyncio.ensure_future(request_node(node, partitions))
-            for node, partitions in leaders.items()
+            for node, partitions in attempt.leaders.items()
         ]
         try:
             responses = await asyncio.gather(*requests)
         except PerdureError as error:
-            for node, request in zip(leaders, requests, strict=True):
+            if attempt.needs_longer_pause():  # The whole cluster may be slow, so nobody is blamed.
+                raise
+            for node, request in zip(attempt.leaders, requests, strict=True):
                 if request.done() and not request.cancelled() and request.exception() is error:
                     self._count_failure(node, error)
             raise
@@ -232,17 +260,15 @@ class ClusterSnapshots:
             self._ports.plane.controller.demote(node, f"its snapshots keep failing: {error}")
 
     async def _request_step(
-        self, node: NodeId, token: int, step: str, partitions: Sequence[int]
+        self, node: NodeId, attempt: _Attempt, step: str, partitions: Sequence[int]
     ) -> Sequence[MessageCounters]:
         ports = self._ports
         if node == ports.transport.me.node:
-            return await ports.barrier.step(token, step, partitions)
-        request = CutStep(token, step, tuple(partitions))
-        loop = asyncio.get_running_loop()
-        sent_at = loop.time()
+            return await ports.barrier.step(attempt.token, step, partitions, attempt.pause_ms)
+        request = CutStep(attempt.token, step, tuple(partitions), attempt.pause_ms)
         done = await ports.transport.request(node, request, _STEP_MS[step] / 1000)
         # The punctual leaders have resumed by now, and would be blamed for failing the next step.
-        if step == PAUSE and loop.time() - sent_at >= SNAPSHOT_PAUSE_MS / 1000:
+        if step == PAUSE and attempt.is_overdue():
             name = ports.plane.membership.nodes[node].name
             raise SnapshotsUnavailable(f"snapshot aborted: {name} took too long to pause")
         return done.counters

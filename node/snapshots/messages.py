@@ -23,6 +23,8 @@ class CutStep(Request[CutDone], frozen=True, tag=0x040E):
     token: int
     step: str
     partitions: tuple[int, ...]
+    # The limit of the snapshot's pause. Release 0.10.0 neither sends nor reads this.
+    pause_ms: int = 0
 
 
 class CutStored(Message, frozen=True, tag=0x040F):

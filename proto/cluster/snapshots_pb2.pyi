@@ -7,14 +7,16 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class CutStep(_message.Message):
-    __slots__ = ("token", "step", "partitions")
+    __slots__ = ("token", "step", "partitions", "pause_ms")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     token: int
     step: str
     partitions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, token: _Optional[int] = ..., step: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    pause_ms: int
+    def __init__(self, token: _Optional[int] = ..., step: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ..., pause_ms: _Optional[int] = ...) -> None: ...
 
 class CutDone(_message.Message):
     __slots__ = ("counters",)

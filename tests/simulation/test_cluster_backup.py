@@ -24,6 +24,7 @@ from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.engine.commands.apply_version import CLUSTER_BACKUP
 from perdure.node.snapshots import log_ranges, marks
+from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
 
 pytestmark = pytest.mark.slow
 INCOMPLETE = "snapshots.backup.incomplete"
@@ -96,6 +97,24 @@ def timing_pauses():
         resume(self)
 
     with patch.object(marks.Marks, "_resume", note_pause):
+        yield pauses
+
+
+@contextmanager
+def timing_set_pauses():
+    """Like ``timing_pauses``, but for sets."""
+    pauses, began, pause, resume = [], {}, SnapshotBarrier._pause, SnapshotBarrier._resume
+
+    def note_start(self, cut):
+        began[cut] = asyncio.get_running_loop().time()
+        return pause(self, cut)
+
+    def note_end(self, cut):
+        if cut.is_paused:
+            pauses.append(asyncio.get_running_loop().time() - began.pop(cut))
+        resume(self, cut)
+
+    with patch.multiple(SnapshotBarrier, _pause=note_start, _resume=note_end):
         yield pauses
 
 
@@ -266,6 +285,69 @@ def test_leader_of_the_previous_release_voids_a_long_mark():
             assert set(world.restores.increments) == before
         assert await world.worst_lag_ms(10) < 30_000
         await world.work_until_saved()
+
+    play(body)
+
+
+def test_new_controller_of_a_slow_cluster_begins_a_chain():
+    async def body(world):
+        await world.begin_balanced()
+        first = world.chain()
+        world.set_round_trip(1)  # A set pauses the leaders for two round trips.
+        await world.lives()[0].machine.end("kill")
+        with timing_set_pauses() as pauses:
+            await world.write()
+            await world.eventually(lambda: world.chain() != first)
+        assert 2 <= max(pauses) < 3
+        await world.work_until_saved()
+        assert not any(world.snapshotters[life].statistics().failures for life in world.lives())
+
+    play(body)
+
+
+def test_requested_set_pauses_for_longer_only_while_the_cluster_is_slow():
+    async def body(world):
+        await world.begin_balanced()
+        chain, life = world.chain(), world.lives()[-1]
+        world.set_round_trip(1)
+        with timing_set_pauses() as pauses:
+            document = await world.run_inside(life, world.snapshotters[life].create())
+        assert document.log.chain == chain
+        assert [round(each) for each in pauses] == [1, 1, 1, 2, 2, 2]
+
+        world.set_round_trip(0)
+        await world.work_until_saved()
+        controller, observer = world.lives()[0], life.host._snapshot_barrier
+        creating = asyncio.ensure_future(world.run_inside(life, world.snapshotters[life].create()))
+        while not (observer._cut and observer._cut.is_paused):  # noqa: ASYNC110
+            await asyncio.sleep(0.0001)
+        world.loop.stop_owner(controller)
+        await asyncio.sleep(1.01)
+        assert observer._cut is None
+        world.loop.continue_owner(controller)
+        await creating
+        await world.work_until_saved()
+
+    play(body)
+
+
+def test_leader_of_the_previous_release_voids_a_set_with_a_long_pause():
+    async def body(world):
+        await world.begin_balanced()
+        life, old = world.lives()[0], world.lives()[1].host._snapshot_barrier
+        scheduler, step = world.snapshotters[life], old.step
+        with patch.object(old, "step", lambda *arguments: step(*arguments[:3])):
+            document = await world.run_inside(life, scheduler.create())
+            # The old leader resumes after the request to freeze has arrived, and then before.
+            for round_trip_s in (0.7, 1.2):
+                world.set_round_trip(round_trip_s)
+                await world.write()
+                with pytest.raises(SnapshotsUnavailable, match="timed out and resumed"):
+                    await world.run_inside(life, scheduler.create())
+                assert world.restores.read()[0].document == document
+            world.set_round_trip(0)
+            await world.work_until_saved()
+            assert await world.run_inside(life, scheduler.create()) != document
 
     play(body)
 

@@ -35,9 +35,9 @@ def _lack_space(barrier: SnapshotBarrier) -> None:
     barrier._writer.ports = replace(barrier._writer.ports, free_bytes=lambda: 0)
 
 
-def _respond_slowly(barrier: SnapshotBarrier) -> None:
+def _respond_slowly(barrier: SnapshotBarrier, seconds: float = 5.5) -> None:
     async def delayed(step, *arguments):
-        await asyncio.sleep(1.5)
+        await asyncio.sleep(seconds)
         return await step(*arguments)
 
     barrier.step = partial(delayed, barrier.step)
@@ -77,6 +77,10 @@ def _take_sets(afflict: Callable[[SnapshotBarrier], None]) -> list[tuple[bool, b
 @pytest.mark.parametrize("afflict", [_lose_store, _lack_space, _respond_slowly])
 def test_sick_leader_is_replaced_after_three_failed_sets(afflict) -> None:
     assert _take_sets(afflict) == [(True, True)] * 3 + [(False, False)]
+
+
+def test_leader_that_needs_the_longer_pause_is_not_replaced() -> None:
+    assert _take_sets(partial(_respond_slowly, seconds=1.5)) == [(True, False)] * 4
 
 
 def test_leader_with_a_long_upload_is_not_replaced() -> None:

@@ -72,7 +72,9 @@ class EmptyBarrier(SnapshotBarrier):
         self.is_sick = False
         self._leaderships = life.plane.leaderships
 
-    async def step(self, token: int, step: str, partitions: Sequence[int]) -> tuple[()]:
+    async def step(
+        self, token: int, step: str, partitions: Sequence[int], pause_ms: int
+    ) -> tuple[()]:
         if not set(partitions) <= dict(self._leaderships.led()).keys():
             raise PartitionUnavailable("the leader has changed")
         return ()
