@@ -18,7 +18,7 @@ from typing import Any
 from tests.system.namespaces.machine import NamespaceError, check_requirements
 
 from bench import sandbox
-from bench.cluster import capacity, latency
+from bench.cluster import backup, capacity, latency, split
 from bench.cluster.clusters import Cluster, Perdure, Reference
 from bench.cluster.rows import HEADER, Row
 from bench.cluster.sites import Zones
@@ -38,12 +38,14 @@ _IN_ZONES: dict[int, dict[str, ZonePart]] = {
     6: {"traffic": latency.traffic, "pause": latency.pause},
 }
 _COMPARED = ("round-trips", "commit")
-_ON_LOOPBACK = {
+_WITH_OWN_CLUSTERS = {
+    "backup": backup.backup,
+    "split": split.split,
     "capacity": capacity.capacity,
     "surge": capacity.surge,
     "overhead": capacity.overhead,
 }
-_PARTS = [*(name for parts in _IN_ZONES.values() for name in parts), *_ON_LOOPBACK]
+_PARTS = [*(name for parts in _IN_ZONES.values() for name in parts), *_WITH_OWN_CLUSTERS]
 _RESULTS = ROOT / "bench" / "results"
 
 
@@ -111,7 +113,7 @@ def _run(options: argparse.Namespace, work: Path) -> int:
         if parts := [part for name, part in known.items() if name in options.parts]:
             rows = _in_zones(Perdure, size, parts, work, options)
             report.collect(f"{size} nodes in zones", rows, report.add)
-    for name, measure in _ON_LOOPBACK.items():
+    for name, measure in _WITH_OWN_CLUSTERS.items():
         if name in options.parts:
             report.collect(name, measure(work, options), report.add)
     for log in work.glob("*/*.log"):
@@ -138,6 +140,7 @@ def _parse() -> argparse.Namespace:
     add("--repeats", type=int, default=3, help="calls per client when counting round trips")
     add("--loss-seconds", type=float, default=30.0, help="workers: duration of the packet loss")
     add("--trials", type=int, default=20, help="pause: how often a zone is cut off")
+    add("--backup-seconds", type=float, default=50.0, help="backup: duration of each condition")
     sizes = ["3", "7", "12", "7x28"]
     add("--sizes", nargs="+", default=sizes, help="capacity: NODES or NODESxPARTITIONS")
     add("--turns", type=int, default=3, help="capacity, surge, overhead: turns per kind of call")
