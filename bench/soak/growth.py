@@ -21,6 +21,11 @@ MARGINS = {
 }
 """The columns that are judged, and the growth that each is allowed even if it exceeds 5%."""
 
+# The log holds everything since the oldest retained set, so it is a sawtooth as high as its floor.
+# Its dips depend on when the faults let sets be taken. It has grown only if it no longer returns to
+# what was typical before.
+_SAWTOOTHS = ("log records",)
+
 Sample = dict[str, float]
 """Values by column. Whatever a fault has made unreachable is missing, except for ``_TOTALS``."""
 
@@ -33,7 +38,8 @@ def find_growth(samples: list[Sample], columns: Sequence[str]) -> list[str]:
     _, middle, last = _thirds(samples)
     findings = []
     for name in columns:
-        before, after = _floor(middle, name), _floor(last, name)
+        before = _percentile(middle, name, 50) if name in _SAWTOOTHS else _floor(middle, name)
+        after = _floor(last, name)
         if before is None or after is None:
             findings.append(f"{name} couldn't be measured")
         elif after - before > max(before * GROWTH_MAX, MARGINS[name]):
@@ -67,8 +73,12 @@ def _floor(samples: list[Sample], name: str) -> float | None:
     Garbage and log records are released in bursts, so only a leak raises the low values. The very
     lowest would be misleading, because an outage drains the tables for a moment.
     """
+    return _percentile(samples, name, 10)
+
+
+def _percentile(samples: list[Sample], name: str, percent: int) -> float | None:
     values = sorted(sample[name] for sample in samples if name in sample)
-    return values[len(values) // 10] if values else None
+    return values[len(values) * percent // 100] if values else None
 
 
 def _performance(samples: list[Sample], latencies: Sequence[float]) -> dict[str, float | None]:

@@ -26,6 +26,22 @@ def test_only_a_rising_floor_fails(memory, has_grown):
     assert bool(find_growth(samples, [MEMORY])) == has_grown
 
 
+@pytest.mark.parametrize(
+    ("records", "has_grown"),
+    [
+        pytest.param(lambda n: 31_000 + n % 9 * 3_000, False, id="steady"),
+        pytest.param(
+            lambda n: 31_000 + n % 9 * 3_000 + 10_000 * (n >= 200), False, id="fewer dips"
+        ),
+        pytest.param(lambda n: n * 3_000, True, id="never trimmed"),
+        pytest.param(lambda n: 26_000 + n % 9 * 2_500 + n * 500, True, id="one log never trimmed"),
+    ],
+)
+def test_log_has_grown_only_if_it_stays_above_its_earlier_median(records, has_grown):
+    samples = [{"log records": records(n)} for n in range(301)]
+    assert bool(find_growth(samples, ["log records"])) == has_grown
+
+
 def test_column_without_samples_fails():
     assert find_growth([{MEMORY: 1}] * 10 + [{}] * 10, [MEMORY]) == [
         f"{MEMORY} couldn't be measured"
