@@ -72,13 +72,14 @@ class ReplacementCheck:
         plane.transport.serve(GetLastWork, lambda _peer, _request, respond: respond(self._own()))
 
     def watch_leaders(self) -> None:
-        """Counts this node as serving once it has seen a leader. Call this on every tick.
+        """Notes whether this node has a quorum and sees a leader. Call this on every tick.
 
-        Merely having started isn't enough. Otherwise, one node that can't reach the object store
-        would bring the whole cluster back.
+        Merely running isn't enough. Otherwise, one node that survived the outage, or that can't
+        reach the object store, would bring the whole cluster back.
         """
         plane = self._plane
-        self._is_serving = self._is_serving or any(map(plane.is_led, plane.membership.partitions))
+        is_led = any(map(plane.is_led, plane.membership.partitions))
+        self._is_serving = is_led and not plane.contact.is_cut_off
 
     async def run(self, replacement: Replacement, show_progress: Callable[[str], None]) -> None:
         """Returns once the cluster is known to be in use. Call this before serving the log.

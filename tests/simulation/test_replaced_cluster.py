@@ -88,6 +88,18 @@ def test_replaced_cluster_refuses_every_start(how) -> None:
     play(story)
 
 
+def test_lone_survivor_of_an_outage_does_not_revive_the_cluster() -> None:
+    async def story(site: Site) -> None:
+        lost = site.machines[1:]
+        for machine in lost:
+            await machine.end("power")
+        await asyncio.sleep(30)
+        await site.take_over()
+        assert await site.start_together(*lost) == [False] * 2
+
+    play(story)
+
+
 def test_inspecting_a_replaced_cluster_is_neither_work_nor_serving() -> None:
     async def story(site: Site) -> None:
         await site.take_over()
