@@ -113,15 +113,20 @@ class Rotation(Operator):
     async def run(self) -> None:
         await self.back_up()
         self.before_upgrade = [each.invocation for each in self.load.submissions if each.invocation]
-        last = await create_snapshots(self.nodes[0])
+        requested = await create_snapshots(self.nodes[0])
         await self.restart_all(_CURRENT, _OLD_KEY, _NEW_KEY)
         await self.back_up(2)
         kept = (await self.command("snapshots", "pin"))["name"]
 
         await self.restart_all(_CURRENT, _NEW_KEY, _OLD_KEY)
         await self.back_up(2)
-        assert await self.pins() == {last: "upgrade", kept: "manual"}
-        assert sorted(await self._old_key_users()) == [f"set {last}", f"set {kept}"]
+        # Each new controller takes a set, so either step of the upgrade can follow a later one.
+        pins = await self.pins()
+        last = min(pins)
+        assert last >= requested
+        assert pins[kept] == "manual"
+        assert sorted(pins.values()) in (["manual", "upgrade"], ["manual", "upgrade", "upgrade"])
+        assert sorted(await self._old_key_users()) == [f"set {name}" for name in sorted(pins)]
         target = ("--base-dir", str(self.folder / "rolled-back/data"), "--node-name", "n1")
         await self.command(
             "snapshots", "restore", last, *target, "--accept-data-loss", release=self.old
