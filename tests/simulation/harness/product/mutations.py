@@ -151,7 +151,7 @@ def _retry_instead_of_pausing(*args: Any) -> Decision:
     return RetryHere(decision.error, 0.5) if isinstance(decision, Pause) else decision
 
 
-async def _never_repeated(*_: object) -> repeated_calls.Repetition:
+async def _never_repeated(*_: object, **__: object) -> repeated_calls.Repetition:
     return repeated_calls.NEVER
 
 
