@@ -3,13 +3,13 @@ FROM python:3.13-slim AS build
 WORKDIR /source
 COPY . .
 ENV PIP_CONSTRAINT=/source/constraints.txt PIP_BUILD_CONSTRAINT=/source/constraints.txt
-RUN pip wheel --no-cache-dir --wheel-dir /wheels ".[server,kafka,lambda,msk,postgres,s3,sql,traces]" dumb-init
+RUN pip wheel --no-cache-dir --wheel-dir /wheels ".[server,cloud,kafka,lambda,msk,postgres,s3,sql,traces]" dumb-init
 
 FROM python:3.13-slim
 # Run the program once to compile the standard library to bytecode. The unprivileged user below can't write the cache,
 # so every start would otherwise be slower.
 RUN --mount=type=bind,from=build,source=/wheels,target=/wheels \
-    pip install --no-cache-dir --no-index --find-links=/wheels "perdure[server,kafka,lambda,msk,postgres,s3,sql,traces]" dumb-init \
+    pip install --no-cache-dir --no-index --find-links=/wheels "perdure[server,cloud,kafka,lambda,msk,postgres,s3,sql,traces]" dumb-init \
     && perdure server --help > /dev/null \
     && useradd --uid 10001 --home-dir /var/lib/perdure --create-home --skel /dev/null perdure
 USER 10001

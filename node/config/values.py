@@ -125,22 +125,30 @@ def parse_collector_url(text: str) -> str:
     return scheme.lower() + parse_url(f"{plain}:{rest}").removeprefix(plain)
 
 
-DESTINATION_SYNTAX = "'s3://bucket/prefix', or 'file:///directory' with an absolute path"
-_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]", re.ASCII)
+DESTINATION_SYNTAX = (
+    "'s3://bucket/prefix', 'gs://bucket/prefix', 'az://container/prefix', or 'file:///directory' "
+    "with an absolute path"
+)
+# The names that each provider allows for a bucket, by URL scheme.
+_BUCKETS = {
+    "s3": re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]"),
+    "gs": re.compile(r"[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]"),
+    "az": re.compile(r"[a-z0-9][a-z0-9-]{1,61}[a-z0-9]"),
+}
 
 
 def parse_destination(text: str) -> str:
     """Validates a snapshot destination URL, and strips any trailing slash.
 
     Raises:
-        ValueError: The text is neither an S3 bucket nor an absolute directory.
+        ValueError: The text is neither a bucket nor an absolute directory.
     """
     url = text.strip().rstrip("/")
     try:
         parts = urlsplit(url)
     except ValueError:
         raise ValueError(f"expected {DESTINATION_SYNTAX}") from None
-    is_bucket = parts.scheme == "s3" and _BUCKET.fullmatch(parts.netloc) is not None
+    is_bucket = parts.scheme in _BUCKETS and _BUCKETS[parts.scheme].fullmatch(parts.netloc)
     is_folder = parts.scheme == "file" and not parts.netloc and len(parts.path) > 1
     if not (is_bucket or is_folder) or parts.query or parts.fragment or _has_control(url):
         raise ValueError(f"expected {DESTINATION_SYNTAX}")

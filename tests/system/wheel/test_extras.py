@@ -34,6 +34,7 @@ INSTALLATIONS = {
     "pydantic-ai": ("perdure.ai.pydantic_ai",),
     "server": ("perdure.cli.main", "perdure.cluster.metadata.etcd", "cronsim"),
     "django": ("django", "perdure.django.backend", "perdure.django.handlers"),
+    "server,cloud": ("perdure.storage.cloud_store", "obstore.store"),
     "server,kafka": ("perdure.node.sources.kafka", "confluent_kafka.admin"),
     "server,msk": ("perdure.node.sources.aws_msk", "confluent_kafka", "aws_msk_iam_sasl_signer"),
     "server,lambda": ("perdure.node.invoker.aws_lambda", "botocore.session", "zstandard"),
