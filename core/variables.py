@@ -8,6 +8,8 @@ from collections.abc import Mapping
 
 PREFIX = "PERDURE_"
 CONFIG_VARIABLE = "PERDURE_CONFIG"
+IMAGE_VARIABLE = "_PERDURE_IMAGE"
+"""Set by deploy/Dockerfile, so that the image is recognized even if its defaults are overridden."""
 # Variables for the command line, clients and workers, without the prefix.
 _OF_CLIENTS = frozenset(
     {

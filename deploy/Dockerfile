@@ -15,7 +15,7 @@ RUN --mount=type=bind,from=build,source=/wheels,target=/wheels \
 USER 10001
 WORKDIR /var/lib/perdure
 VOLUME /var/lib/perdure
-ENV PERDURE_BASE_DIR=/var/lib/perdure PERDURE_BIND_IP=* PERDURE_LOG_FORMAT=json
+ENV PERDURE_BASE_DIR=/var/lib/perdure PERDURE_BIND_IP=* PERDURE_LOG_FORMAT=json _PERDURE_IMAGE=1
 # Ports: ingress, admin, health and metrics, other nodes, metadata members.
 EXPOSE 8080 9070 5122 5123 5124
 # Startup can take minutes, because a cluster node waits for its peers and replays its log. The health check probes the

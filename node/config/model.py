@@ -556,7 +556,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         optional(HOST, "none"),
         ALL_NODES,
         "The host to listen on for every port whose bind address isn't set explicitly. In a "
-        "container, use `*` to listen on all interfaces.",
+        "container, use `*` to listen on all interfaces. An empty value counts as unset.",
     )
     bind_address: Address = setting(
         Address("127.0.0.1", 5122),

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import mask_credentials
-from perdure.core.variables import CONFIG_VARIABLE, is_node_variable
+from perdure.core.variables import CONFIG_VARIABLE, IMAGE_VARIABLE, is_node_variable
 from perdure.node.config.model import TABLES, Config, Setting, settings
 from perdure.node.config.restate_keys import (
     TRANSLATIONS,
@@ -37,6 +37,7 @@ PLATFORM_PORT = "PORT"
 """The environment variable that hosting platforms use to tell a server which port to listen on."""
 
 SETTINGS: dict[KeyPath, Setting] = {setting.path: setting for setting in settings()}
+_BIND_IP: KeyPath = ("bind-ip",)
 _INGRESS: KeyPath = ("ingress", "bind-address")
 _LISTENERS: tuple[KeyPath, ...] = (
     ("bind-address",),
@@ -137,6 +138,8 @@ class _Layers(msgspec.Struct):
             self.notices.append(f"an invalid setting is ignored: {error.message}")
 
     def put(self, setting: Setting, raw: object, key: str, source: ValueSource) -> None:
+        if setting.path == _BIND_IP and _is_blank(raw):
+            return  # An unset variable in a script or template must not open every interface.
         try:
             value = setting.kind.parse(raw)
         except ValueError as error:
@@ -167,7 +170,7 @@ def resolve(
     layers = _Layers(is_lenient=is_lenient)
     if file is not None:
         _apply_file(layers, file)
-    _apply_environment(layers, environment)
+    _apply_environment(layers, _with_image_bind_ip(environment))
     for path, (raw, name) in flags.items():
         layers.put(SETTINGS[path], raw, SETTINGS[path].key, ValueSource(SourceKind.FLAG, name))
     # Capture what was set explicitly before derived values are filled in.
@@ -233,6 +236,13 @@ def _leaves(
 # --- Environment --------------------------------------------------------------------------------
 
 
+def _with_image_bind_ip(environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Restores the image's ``PERDURE_BIND_IP`` if an empty variable has replaced it."""
+    name = SETTINGS[_BIND_IP].variable
+    is_empty = name in environment and _is_blank(read_variable(environment[name]))
+    return {**environment, name: "*"} if is_empty and IMAGE_VARIABLE in environment else environment
+
+
 def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
     foreign = _variables(environment, FOREIGN_PREFIX, is_setting_variable)
     for path, name, raw in sorted(
@@ -295,6 +305,10 @@ def _path_of(stem: str) -> KeyPath:
 # --- Both ---------------------------------------------------------------------------------------
 
 
+def _is_blank(raw: object) -> bool:
+    return isinstance(raw, str) and not raw.strip()
+
+
 def _apply_foreign(
     layers: _Layers, path: KeyPath, raw: object, written: str, source: ValueSource
 ) -> None:
@@ -333,7 +347,7 @@ def _suggestion(wrong: str, known: list[str]) -> str:
 
 
 def _apply_bind_ip(layers: _Layers) -> None:
-    host = layers.values.get(("bind-ip",))
+    host = layers.values.get(_BIND_IP)
     if not isinstance(host, str):
         return
     for path in _LISTENERS:

@@ -274,8 +274,9 @@ def _at_least(kind: type[int] | type[float], least: int) -> Callable[[str], floa
     return parse
 
 
-def _host(text: str) -> str:
-    return "0.0.0.0" if text == "*" else text
+def _host(text: str) -> str | None:
+    """Returns None for an empty host, which a socket would take to mean all interfaces."""
+    return "0.0.0.0" if text == "*" else text.strip() or None
 
 
 def _memory(text: str) -> int:

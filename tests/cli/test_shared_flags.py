@@ -41,6 +41,11 @@ def test_run_reports_flags_of_its_other_mode(arguments: str, ignored: str | None
     assert [each.split()[0] for each in notices] == ([ignored] if ignored else [])
 
 
+@pytest.mark.parametrize(("text", "host"), [("", None), ("*", "0.0.0.0"), ("::1", "::1")])
+def test_run_treats_an_empty_bind_ip_as_unset(text: str, host: str | None) -> None:
+    assert _parser().parse_args(["shop.py", f"--bind-ip={text}"]).host == host
+
+
 def test_overridden_flag_and_ignored_setting_are_reported(terminal: Terminal) -> None:
     done = terminal.type("config", "--base-dir=a", "--set=base-dir=b", "--set=cluster.host=c")
     assert "--base-dir is ignored" in done.err

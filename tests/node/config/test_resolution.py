@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 from tests.node.config.loading import Flags, load
+from tests.system.namespaces.compose import read_image
+from tools.repository import ROOT
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import MIB
@@ -403,6 +405,36 @@ def test_bind_ip_applies_to_listeners_without_bind_address() -> None:
     assert config.ingress.bind_address == Address("0.0.0.0", 8080)
     assert config.admin.bind_address == Address("127.0.0.1", 1234)
     assert loaded.sources["ingress.bind-address"].name == "PERDURE_BIND_IP"
+
+
+@pytest.mark.parametrize("variable", ["PERDURE_BIND_IP", "RESTATE_BIND_IP"])
+@pytest.mark.parametrize("blank", ["", " ", '""'])
+def test_empty_bind_ip_counts_as_unset(variable: str, blank: str) -> None:
+    assert load("", {variable: blank}).config == load("", {}).config
+    assert load('bind-ip = ""', {}).config == load("", {}).config
+    assert load('bind-ip = "10.0.0.1"', {variable: blank}).config.bind_address.host == "10.0.0.1"
+    assert load("", {variable: "*"}).config.bind_address.host == ""
+
+
+@pytest.mark.parametrize(
+    ("changes", "flag", "host"),
+    [
+        ({}, "", ""),
+        ({"PERDURE_BIND_IP": ""}, "", ""),
+        ({"PERDURE_BIND_IP": '""'}, "", ""),
+        ({"PERDURE_BIND_IP": "", "PERDURE_LOG_FORMAT": "pretty"}, "", ""),
+        ({"PERDURE_BIND_IP": "10.0.0.1"}, "", "10.0.0.1"),
+        ({"PERDURE_BIND_IP": ""}, "10.0.0.2", "10.0.0.2"),
+        ({"PERDURE_BIND_IP": None}, "", "127.0.0.1"),
+        # A machine that merely has the same settings as the image.
+        ({"PERDURE_BIND_IP": "", "_PERDURE_IMAGE": None}, "", "127.0.0.1"),
+    ],
+)
+def test_empty_bind_ip_means_all_interfaces_in_the_image(changes, flag, host) -> None:
+    image = read_image(ROOT / "deploy" / "Dockerfile").environment
+    environment = {name: text for name, text in {**image, **changes}.items() if text is not None}
+    loaded = load(None, environment, {("bind-ip",): (flag, "--bind-ip")})
+    assert loaded.config.ingress.bind_address == Address(host, 8080)
 
 
 @pytest.mark.parametrize("text", ["::1", "[::1]"])
