@@ -11,7 +11,7 @@ from contextlib import suppress
 # Variables that configure perdure, the examples, or libraries that the tests use.
 _REMOVED_PREFIXES = (
     *("PERDURE_", "RESTATE_", "OTEL_", "AWS_", "DJANGO_", "PG", "ETCD_"),
-    *("OPENAI_", "LANGCHAIN_", "LANGSMITH_", "BANK_"),
+    *("AZURE_", "GOOGLE_", "OPENAI_", "LANGCHAIN_", "LANGSMITH_", "BANK_"),
 )
 _REMOVED = {
     *("DATABASE_URL", "HOST", "MODEL", "PORT", "STEPS_FILE", "STREAMS_URL"),
