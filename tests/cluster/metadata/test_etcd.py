@@ -229,14 +229,12 @@ def test_ended_watch_leaves_no_tasks() -> None:
         server = QuietServer(ends=True)
         store = EtcdMetadata(EtcdSettings(endpoints=[await server.start()]), SystemClock())
         store.watch("", lambda key: None)
-        kept: list[set[str]] = []
         async with asyncio.timeout(20):
-            for watches in (2, 4):
-                await server.wait(watches)
-                kept.append({task.get_name() for task in asyncio.all_tasks()})
+            await server.wait(3)
         await store.aclose()
         await server.stop()
-        assert len(kept[1]) <= len(kept[0]) + 1  # one may be about to end
+        # While a call runs, both sides have short-lived tasks, so only the final count is stable.
+        await until(asyncio.all_tasks, lambda tasks: tasks == {asyncio.current_task()})
 
     asyncio.run(main())
 
