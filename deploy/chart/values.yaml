@@ -1,3 +1,6 @@
+# The notes that Helm prints list any keys that the chart doesn't know. An install fails on a few common mistakes, such
+# as `snapshot` for `snapshots` (see deploy/kubernetes/README.md).
+
 # The image in your registry, built from deploy/Dockerfile. Changing the tag triggers a rolling upgrade.
 image: { repository: perdure, tag: "" } # the tag defaults to the chart's version
 
@@ -13,8 +16,12 @@ program: ""
 #   replicas: 2 # if unset, one pod starts, and an autoscaler or `kubectl scale` controls the count
 #   args: [--processes=2] # further options for `perdure run`
 #   graceSeconds: 30 # how long running steps have to finish when a pod stops
-#   env: { SHOP_CURRENCY: EUR }
+#   env: # a map, or a list as in a Kubernetes container
+#     SHOP_CURRENCY: EUR
+#     SHOP_PASSWORD: { valueFrom: { secretKeyRef: { name: shop, key: password } } }
 #   resources: { limits: { memory: 4Gi } } # defaults to the nodes' value
+# Workers also accept their own `nodeSelector`, `tolerations`, `affinity`, `priorityClassName`, `podLabels`,
+# `podAnnotations`, `extraVolumes` and `extraVolumeMounts`. They don't inherit these from the nodes.
 workers: {}
 
 # The names of Secrets with credentials for your registry, such as [registry-login].
@@ -53,8 +60,25 @@ resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 2Gi }
 
+# Where the nodes run, as in a Kubernetes pod. `affinity` is added to the chart's rule of one node per machine.
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+
+# Additional labels and annotations for the nodes' pods. They can't replace the chart's own.
+podLabels: {}
+podAnnotations: {}
+
+# Additional volumes for the nodes' pods, and where to mount them. The chart uses the names `data`, `cluster`, `zone` and
+# `kubernetes`. For example:
+#   extraVolumes: [{ name: ca, configMap: { name: company-ca } }]
+#   extraVolumeMounts: [{ name: ca, mountPath: /etc/company-ca, readOnly: true }]
+extraVolumes: []
+extraVolumeMounts: []
+
 # The `snapshots.*` settings (see docs/configuration.md). For example:
-#   destination: s3://my-bucket/perdure
+#   destination: s3://my-bucket/perdure # or gs://my-bucket/perdure, or az://my-container/perdure
 #   region: eu-central-1
 snapshots: {}
 
@@ -64,7 +88,8 @@ snapshots: {}
 settings: {}
 
 # The chart creates Secrets from these values. If you leave them empty, create the Secrets yourself: `perdure-cluster`
-# with the key `secret`, and `perdure-credentials`, whose keys are environment variables such as AWS_ACCESS_KEY_ID.
+# with the key `secret`, and `perdure-credentials`, whose keys are environment variables such as AWS_ACCESS_KEY_ID,
+# GOOGLE_SERVICE_ACCOUNT_KEY or AZURE_STORAGE_ACCOUNT_KEY.
 # Changing `credentials` triggers a rolling restart. To rotate the cluster secret, see docs/security.md.
 # After changing a Secret that you created yourself, run `kubectl rollout restart statefulset/perdure`.
 secrets: { cluster: "", credentials: {} }
@@ -73,5 +98,5 @@ secrets: { cluster: "", credentials: {} }
 # call your handlers.
 ingress: { host: "", class: "", tlsSecret: "", annotations: {} }
 
-# Allows all nodes to run on one machine, for testing with kind or minikube.
+# Allows all nodes to run on one machine, for testing with kind or minikube. Your own `affinity` still applies.
 oneMachine: false

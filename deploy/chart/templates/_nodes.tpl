@@ -48,6 +48,13 @@
 {{- with include "perdure.textMap" $values.secrets.credentials }}
 {{- $_ := set $annotations "checksum/credentials" (sha256sum .) }}
 {{- end }}
+{{- /* Kubernetes rejects other duplicate names, but silently replaces this volume with the claim. */}}
+{{- range $values.extraVolumes }}
+{{- if eq (toString .name) $claim.metadata.name }}
+{{- fail (printf "extraVolumes can't contain a volume named %s, which is the nodes' own: rename it" .name) }}
+{{- end }}
+{{- end }}
+{{- include "perdure.customizePod" (dict "values" $values "metadata" .spec.template.metadata "pod" $pod "container" $container) }}
 {{- end }}
 
 {{- /* Applies the `zones` component's patch to the pod. Renders nothing. */}}

@@ -1,14 +1,15 @@
 {{- /* The Deployment of the separate workers. `pod` is the nodes' pod, whose account and security settings they share. */}}
 {{- define "perdure.workers" }}
 {{- $workers := .root.Values.workers }}
-{{- with omit $workers "program" "image" "replicas" "args" "graceSeconds" "env" "resources" }}
-{{- fail (printf "workers.%s is not a value of this chart: see values.yaml" (keys . | sortAlpha | first)) }}
-{{- end }}
 {{- $node := first .pod.containers }}
 {{- $image := $workers.image | default dict }}
 {{- $repository := include "perdure.text" ($image.repository | default .root.Values.image.repository) }}
 {{- $tag := include "perdure.text" $image.tag | default (include "perdure.text" .root.Values.image.tag) | default .root.Chart.AppVersion }}
 {{- $grace := include "perdure.count" (list "workers.graceSeconds" $workers.graceSeconds) | default 30 }}
+{{- $metadata := dict "labels" (dict "app.kubernetes.io/name" "perdure-workers") }}
+{{- $pod := pick .pod "securityContext" "serviceAccountName" "imagePullSecrets" }}
+{{- $container := dict }}
+{{- include "perdure.customizePod" (dict "values" $workers "metadata" $metadata "pod" $pod "container" $container) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -25,12 +26,12 @@ spec:
     matchLabels: { app.kubernetes.io/name: perdure-workers }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: perdure-workers }
+      {{- toYaml $metadata | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: {{ add $grace 30 }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      {{- pick .pod "securityContext" "serviceAccountName" "imagePullSecrets" | toYaml | nindent 6 }}
+      {{- toYaml $pod | nindent 6 }}
       containers:
         - name: workers
           image: {{ printf "%s:%s" $repository $tag | quote }}
@@ -48,9 +49,10 @@ spec:
             - secretRef: { name: perdure-workers }
           {{- with $workers.env }}
           env:
-            {{- range $name, $value := . }}
-            - { name: {{ quote $name }}, value: {{ include "perdure.text" $value | quote }} }
-            {{- end }}
+            {{- include "perdure.env" . | trim | nindent 12 }}
+          {{- end }}
+          {{- with $container }}
+          {{- toYaml . | nindent 10 }}
           {{- end }}
           ports:
             - { name: ready, containerPort: 5122 }
@@ -60,4 +62,28 @@ spec:
             timeoutSeconds: 5
             periodSeconds: 2
           resources: {{ $workers.resources | default .root.Values.resources | toJson }}
+{{- end }}
+
+{{- /* Renders `workers.env` as the items of a container's `env`. A list keeps its order, which $(NAME) depends on. */}}
+{{- define "perdure.env" }}
+{{- range $key, $entry := . }}
+{{- if kindIs "map" $ }}
+{{- /* Any other map is a value, which the variable holds as JSON. */}}
+{{- if and (kindIs "map" $entry) (hasKey $entry "valueFrom") }}
+{{- $entry = set (deepCopy $entry) "name" $key }}
+{{- else }}
+{{- $entry = dict "name" $key "value" $entry }}
+{{- end }}
+{{- else if not (and (kindIs "map" $entry) (hasKey $entry "name")) }}
+{{- fail (printf "workers.env[%d] has no name: write it as { name: NAME, value: VALUE }" $key) }}
+{{- end }}
+- { name: {{ include "perdure.text" $entry.name | quote }}
+{{- if or (not $entry.valueFrom) (include "perdure.text" $entry.value) -}}
+, value: {{ include "perdure.text" $entry.value | quote }}
+{{- end }}
+{{- /* Misspelled fields are passed on too, so that Kubernetes reports them. */}}
+{{- range $field, $value := omit $entry "name" "value" -}}
+, {{ quote $field }}: {{ toJson $value }}
+{{- end }} }
+{{- end }}
 {{- end }}

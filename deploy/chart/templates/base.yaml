@@ -1,4 +1,5 @@
 {{- /* The manifests of deploy/kubernetes/base, with the values of the chart in place of their defaults. */}}
+{{- include "perdure.refuseMistakenKeys" . }}
 {{- range $path, $_ := .Files.Glob "files/base/*.yaml" }}
 {{- if not (has (base $path) (list "kustomization.yaml" "update-policy.yaml")) }}
 {{- range splitList "\n---\n" ($.Files.Get $path) }}

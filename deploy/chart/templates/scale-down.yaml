@@ -5,6 +5,15 @@ work while the cluster is down.
 {{- with (include "perdure.replicas" . | fromYaml).surplus }}
 {{- /* The installed pod's settings, because a new account or pull secret doesn't exist until after the hook. */}}
 {{- $pod := (lookup "apps/v1" "StatefulSet" $.Release.Namespace "perdure").spec.template.spec }}
+{{- /*
+The Job runs where the nodes do, but without their affinity, which forbids every machine that already has a node. It
+doesn't take their labels and annotations either, which could put it behind a Service or inject a sidecar that never exits.
+*/}}
+{{- $shared := pick $pod "securityContext" "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- /* The machines may have been tainted since the nodes started. */}}
+{{- with $.Values.tolerations }}
+{{- $_ := set $shared "tolerations" (concat ($pod.tolerations | default list) . | uniq) }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -22,7 +31,7 @@ spec:
       restartPolicy: Never
       automountServiceAccountToken: false
       enableServiceLinks: false
-      {{- pick $pod "securityContext" "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" | toYaml | nindent 6 }}
+      {{- toYaml $shared | nindent 6 }}
       containers:
         - name: remove
           {{- pick (first $pod.containers) "image" "securityContext" | toYaml | nindent 10 }}
