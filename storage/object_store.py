@@ -11,12 +11,13 @@ import fcntl
 import hashlib
 import os
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
+from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.invariant import invariant
 from perdure.storage.disk import OsFile, make_durable_folder, sync_path
@@ -99,17 +100,23 @@ class ObjectStore(Protocol):
 
 _LOCK = ".lock"
 _TEMPORARY = ".writing"
+# No write takes this long, so an older temporary file was left behind by a crash.
+_TEMPORARY_AGE_MS_MAX = 3_600_000
+# File systems create this directory at their mount point, and only root can read it.
+_LOST_AND_FOUND = "lost+found"
 
 
 class DirectoryStore:
     """An ``ObjectStore`` in a local directory, or on a network file system that supports locks.
 
     Writers in all processes are serialized with ``flock``. Objects are replaced by an atomic
-    rename, so readers need no lock.
+    rename, so readers need no lock. Each write has its own temporary file, so objects stay intact
+    even on a mount whose locks are local to each machine. Write conditions do need shared locks.
     """
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        self._entropy = SystemEntropy()
 
     def get(self, key: str) -> StoredObject | None:
         try:
@@ -128,19 +135,20 @@ class DirectoryStore:
                 expected_etag = condition.etag if isinstance(condition, Match) else None
                 if (existing.etag if existing is not None else None) != expected_etag:
                     raise ConditionFailed(key)
-            temporary = self._root / _TEMPORARY
+            temporary = self._root / f"{_TEMPORARY}-{self._entropy.bits(64):016x}"
+            file = OsFile(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
             try:
-                file = OsFile(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
                 try:
+                    self._delete_leftovers(temporary)
                     file.write([content], 0)
                     file.sync_data()
                 finally:
                     file.close()
+                make_durable_folder(path.parent)
+                temporary.rename(path)
             except OSError:
                 temporary.unlink(missing_ok=True)  # Don't leave a partial file on a full disk.
                 raise
-            make_durable_folder(path.parent)
-            temporary.rename(path)
             sync_path(path.parent)
         return _tag(content)
 
@@ -154,22 +162,52 @@ class DirectoryStore:
                 folder.rmdir()
 
     def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
-        folder = self._root / prefix.rpartition("/")[0]
         try:
-            files = [
-                (path.relative_to(self._root).as_posix(), path)
-                for path in folder.rglob("*")
-                if not path.name.startswith(".") and path.is_file()
-            ]
-        except OSError as error:
-            raise self._failed(error) from error
-        for key, path in sorted(files):
-            if key.startswith(prefix) and key > after:
+            keys = self._find_keys(prefix[: prefix.rfind("/") + 1], prefix)
+            for key in sorted(each for each in keys if each > after):
                 try:
-                    stat = path.stat()
+                    stat = (self._root / key).stat()
                 except FileNotFoundError:
                     continue  # deleted since the directory was scanned
                 yield ListedObject(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
+        except PermissionError as error:
+            raise ObjectStoreRefused(
+                f"can't list {error.filename} ({error.strerror}): grant this user read "
+                "permission, or choose another destination"
+            ) from error
+        except OSError as error:
+            raise self._failed(error) from error
+
+    def _find_keys(self, folder: str, prefix: str) -> Iterator[str]:
+        """Yields the keys below ``folder`` that begin with ``prefix``.
+
+        ``Path.rglob`` would treat an unreadable directory as empty.
+        """
+        try:
+            with os.scandir(self._root / folder) as scan:
+                entries = [each for each in scan if (folder + each.name).startswith(prefix)]
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        for entry in entries:
+            if entry.name.startswith(".") or entry.name == _LOST_AND_FOUND:
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                yield from self._find_keys(f"{folder}{entry.name}/", prefix)
+            elif entry.is_file():
+                yield folder + entry.name
+
+    def _delete_leftovers(self, temporary: Path) -> None:
+        """Deletes the temporary files that are much older than the newly created ``temporary``.
+
+        Comparing two files avoids relying on this machine's clock. If a file's writer is still
+        running after all, its rename fails, and no object is affected.
+        """
+        for path in self._root.glob(f"{_TEMPORARY}*"):
+            # Another machine may have just renamed the file, or another user may own it.
+            with suppress(OSError):
+                age_ms = (temporary.stat().st_mtime - path.stat().st_mtime) * 1000
+                if age_ms > _TEMPORARY_AGE_MS_MAX:
+                    path.unlink()
 
     @contextmanager
     def _locked(self) -> Generator[None]:
