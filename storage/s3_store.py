@@ -1,16 +1,19 @@
 """An object store backed by S3 or a compatible service. This is the only module that uses boto3.
 
 Credentials come from the standard AWS sources: the environment, a profile, or a container or
-instance role.
+instance role. Every request looks for them until they have been found.
 
 A small request that gets no response is repeated early, on another connection. A repeated
 conditional write may conflict with its own first attempt, so boto3 must never retry one unnoticed.
+
+Some stores, such as Ceph 16, return ETags in quotes but match them only without. Others, such as
+R2, require the quotes. The first conditional write that succeeds settles which form is sent.
 """
 
 import threading
 from base64 import b64encode
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from hashlib import md5
 from typing import Any, NoReturn, TypeVar, cast
@@ -29,7 +32,6 @@ from perdure.core.limits import (
     SNAPSHOT_TRANSFERS_MAX,
 )
 from perdure.storage.object_store import (
-    Absent,
     Condition,
     ConditionFailed,
     Contended,
@@ -49,6 +51,9 @@ OBJECT_SMALL_BYTES_MAX = MIB
 
 _NO_LIBRARY = "snapshots in S3 require the boto3 package: pip install 'perdure[s3]'"
 _ATTEMPTS_MAX = 4
+# How often a store must reject an object's current ETag before the quotes are removed. Once isn't
+# enough, because another writer may have changed the object and then changed it back.
+_QUOTED_ATTEMPTS = 2
 # An early timeout is used only if it exceeds the store's last response time by this factor.
 _TIMEOUT_MARGIN = 1.5
 _MISSING = frozenset({"NoSuchKey", "404", "NotFound"})
@@ -105,6 +110,8 @@ class S3Store:
         # The clients share a session, because each session loads its own 13 MB of API definitions.
         self._session: Any = None
         self._credentials: _Credentials | None = None
+        self._accepts_quoted_etags = False
+        self._needs_bare_etags = False
 
     def get(self, key: str) -> StoredObject | None:
         def get(client: Any) -> StoredObject:
@@ -114,16 +121,46 @@ class S3Store:
         return self._find("get", get)
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
+        if isinstance(condition, Match):
+            return self._replace(key, content, condition.etag)
+        return self._put(key, content, {"IfNoneMatch": "*"} if condition is not None else {})
+
+    def _replace(self, key: str, content: bytes, etag: str) -> str:
+        """Writes an object if it has the given ETag, in the form that the store understands.
+
+        The write is repeated only after a rejection, which proves that nothing was written.
+        """
+        quoted, bare = {"IfMatch": etag}, {"IfMatch": etag.strip('"')}
+        if self._needs_bare_etags:
+            return self._put(key, content, bare)
+        for _ in range(_QUOTED_ATTEMPTS):
+            try:
+                return self._put(key, content, quoted)
+            except ConditionFailed:
+                if self._accepts_quoted_etags or not self._is_unchanged(key, etag):
+                    raise
+        try:
+            new_etag = self._put(key, content, bare)
+        except ObjectStoreRefused as error:
+            # A store that requires the quotes meant its rejections.
+            raise ConditionFailed(key) from error
+        self._needs_bare_etags = True
+        return new_etag
+
+    def _is_unchanged(self, key: str, etag: str) -> bool:
+        """Returns True if the object can be read and still has the given ETag."""
+        try:
+            stored = self.get(key)
+        except _FAILURES:
+            return False
+        return stored is not None and stored.etag.strip('"') == etag.strip('"')
+
+    def _put(self, key: str, content: bytes, conditions: dict[str, str]) -> str:
         target = {"Bucket": self._options.bucket, "Key": self._prefix + key}
-        conditions: dict[str, str] = {}
-        if isinstance(condition, Absent):
-            conditions = {"IfNoneMatch": "*"}
-        elif condition is not None:
-            conditions = {"IfMatch": condition.etag}
         if len(content) > OBJECT_WHOLE_BYTES_MAX:
             # Stores differ in how they treat conditions on multipart uploads. perdure replaces only
             # small objects.
-            invariant(not isinstance(condition, Match), "large objects are written once", key=key)
+            invariant("IfMatch" not in conditions, "large objects are written once", key=key)
             return self._put_in_parts(target, content, conditions)
 
         sent = 0
@@ -131,11 +168,13 @@ class S3Store:
         def put(client: Any) -> str:
             nonlocal sent
             sent += 1
-            return _etag_of(
-                client.put_object(
-                    **target, Body=content, **_checksum(target, content), **conditions
-                )
+            response = client.put_object(
+                **target, Body=content, **_checksum(target, content), **conditions
             )
+            # Only a response is proof. An object that is read back may have had another writer.
+            if conditions.get("IfMatch", "").startswith('"'):
+                self._accepts_quoted_etags = True
+            return _etag_of(response)
 
         attempts = 1 if conditions else _ATTEMPTS_MAX
         if len(content) > OBJECT_SMALL_BYTES_MAX:
@@ -149,6 +188,10 @@ class S3Store:
             if (stored := self.get(key)) is not None and stored.content == content:
                 return stored.etag
             raise self._unavailable(error) from error
+        except ObjectStoreRefused as error:
+            if sent <= 1:
+                raise
+            raise self._unavailable(error) from error  # for the same reason
 
     def delete(self, key: str) -> None:
         def delete(client: Any) -> None:
@@ -274,8 +317,7 @@ class S3Store:
             raise self._unavailable(error) from error
 
     def _raise_rejected(self, error: Exception, response: dict[str, Any]) -> NoReturn:
-        code = str(response.get("Error", {}).get("Code", ""))
-        status = int(response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
+        status, code = _status_and_code(response)
         if code in _MISSING:
             raise _Missing(str(error)) from error
         if status == 412 or code == "PreconditionFailed":
@@ -288,7 +330,7 @@ class S3Store:
                 f"unsupported: {error}. Use a store that supports conditional writes "
                 "(If-None-Match, If-Match)"
             ) from error
-        if status >= 500 or status == 429 or code in _BUSY:
+        if _is_transient(status, code):
             raise self._unavailable(error) from error
         self._reload_credentials()
         raise ObjectStoreRefused(
@@ -302,9 +344,8 @@ class S3Store:
         boto3 reads the file only once. A new session and client cost 200 ms and 13 MB, so the
         clients are kept as long as the credentials are the same.
         """
-        from botocore.exceptions import BotoCoreError
-
-        with self._lock, suppress(BotoCoreError):  # The file may be partly written.
+        # The file may be partly written.
+        with self._lock, suppress(*_FAILURES), _translate_credential_errors():
             if self._credentials is not None and self._credentials != _credentials_in_files(
                 self._make_session()
             ):
@@ -327,7 +368,7 @@ class S3Store:
         try:
             from botocore.config import Config
 
-            session = self._session or self._make_session()
+            session = self._session or self._sign_in()
         except ImportError as error:
             raise ObjectStoreRefused(_NO_LIBRARY) from error
         options = self._options
@@ -348,10 +389,58 @@ class S3Store:
         self._session = session
         return client
 
+    def _sign_in(self) -> Any:
+        """Returns a new session that has credentials.
+
+        A client that was created without credentials would never look for them again.
+        """
+        session = self._make_session()
+        with _translate_credential_errors():
+            credentials = session.get_credentials()
+        if credentials is None:
+            raise ObjectStoreRefused("Unable to locate credentials: see docs/errors/OBJ0002.md")
+        # botocore calls this method to sign each request, and refreshes the credentials in it.
+        credentials.get_frozen_credentials = _translate_credential_errors()(
+            credentials.get_frozen_credentials
+        )
+        return session
+
     def _make_session(self) -> Any:
         from boto3.session import Session  # type: ignore[import-untyped]
 
         return Session(profile_name=self._options.profile, region_name=self._options.region)
+
+
+@contextmanager
+def _translate_credential_errors() -> Generator[None]:
+    """Reports a failure to load or refresh credentials as an object store error.
+
+    botocore raises ``RuntimeError`` for expired credentials, and lets parsing errors escape. An
+    error response from a token service must not be mistaken for a response from the bucket.
+    """
+    from botocore.exceptions import BotoCoreError, ClientError
+
+    try:
+        yield
+    except Exception as error:  # bulkhead: a source of credentials can raise anything
+        if isinstance(error, ClientError):
+            is_transient = _is_transient(*_status_and_code(cast(dict[str, Any], error.response)))
+        else:
+            is_unconfigured = type(error).__name__ in _UNCONFIGURED
+            is_transient = isinstance(error, BotoCoreError | OSError) and not is_unconfigured
+        message = f"the credentials for S3 can't be loaded: {str(error).strip().rstrip('.')}"
+        if is_transient:
+            raise ObjectStoreUnavailable(message) from error
+        raise ObjectStoreRefused(f"{message}: see docs/errors/OBJ0002.md") from error
+
+
+def _status_and_code(response: dict[str, Any]) -> tuple[int, str]:
+    status = int(response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
+    return status, str(response.get("Error", {}).get("Code", ""))
+
+
+def _is_transient(status: int, code: str) -> bool:
+    return status >= 500 or status == 429 or code in _BUSY
 
 
 def _is_timeout(error: BaseException | None) -> bool:

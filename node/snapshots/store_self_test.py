@@ -1,4 +1,4 @@
-"""Tests whether an object store enforces conditional writes.
+"""Tests whether an object store can be listed, and enforces conditional writes.
 
 Publishing a snapshot depends on these writes. Some stores ignore conditions, and some enforce them
 only when writes don't race.
@@ -16,6 +16,7 @@ from typing import TypeVar
 from perdure.core.entropy import Entropy
 from perdure.core.errors import ObjectStoreUnavailable, PerdureError
 from perdure.core.executor import Executor, run_in_executor
+from perdure.node.snapshots.snapshot_format import SETS_PREFIX
 from perdure.storage.object_store import (
     ABSENT,
     Condition,
@@ -50,7 +51,7 @@ class StoreSelfTest:
         self._written = 0
 
     async def find_fault(self) -> str | None:
-        """Tests the store's conditional writes.
+        """Tests the store's conditional writes, and that it allows listing.
 
         Returns a description of the first defect found, or None if the store passes.
 
@@ -77,6 +78,9 @@ class StoreSelfTest:
             return f"{replaced} (If-Match)"
         if await self._is_overwritten(Match(created.etag), replaced):
             return "it overwrites objects that were changed by another writer (If-Match)"
+        # Backups and restores list this prefix, so the test needs no permission that they don't.
+        # The result isn't checked, because a listing may be out of date.
+        await self._repeat(lambda: list(self._store.list(SETS_PREFIX)))
         return None
 
     async def _race(self, condition: Condition, before: StoredObject | None) -> StoredObject | str:
@@ -92,9 +96,13 @@ class StoreSelfTest:
                 return f"it lets {len(tags)} concurrent writers succeed, when only one should"
             stored = await self._repeat(partial(self._store.get, self._key))
             if stored is not None and stored != before:
-                is_same = not tags or stored.etag in tags
-                return stored if is_same else "it doesn't return what was just written"
-            if tags:
+                if tags or before is None:
+                    is_same = not tags or stored.etag in tags
+                    return stored if is_same else "it doesn't return what was just written"
+                # The winner's response was lost. A client learns from that response which form of
+                # ETag the store understands, and a stale write in another form would prove nothing.
+                condition, before = Match(stored.etag), stored
+            elif tags:
                 return "it doesn't return what was just written"
             has_rejected_all = all(isinstance(outcome, ConditionFailed) for outcome in outcomes)
             await asyncio.sleep(OBJECT_REWRITE_MS / 1000)

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from threading import Barrier
@@ -16,9 +16,11 @@ from tests.simulation.harness.environment.object_store import (
 )
 from tests.simulation.harness.environment.ports import SimEntropy, SimExecutor
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.storage.scripted_s3 import ScriptedS3, bare_only, either_form, quoted_only, scripted_s3
 
-from perdure.core.errors import ObjectStoreUnavailable
+from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.executor import PoolExecutor
+from perdure.node.snapshots import store_self_test
 from perdure.node.snapshots.store_self_test import StoreSelfTest
 from perdure.storage.object_store import Condition, DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Store
@@ -126,3 +128,59 @@ def test_store_that_rejects_everything_is_unavailable() -> None:
     store = SimObjectStore(SimBucket(), random.Random(1), BucketFaults(contended=1.0))
     with pytest.raises(ObjectStoreUnavailable, match="temporarily rejecting writes"):
         simulate(lambda _: store)
+
+
+def test_stale_listings_are_no_faults() -> None:
+    store = SimObjectStore(SimBucket(), random.Random(1), BucketFaults(stale_listing=1.0))
+    assert simulate(lambda _: store) is None
+
+
+@pytest.fixture
+def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedS3]:
+    monkeypatch.setattr(store_self_test, "OBJECT_REWRITE_MS", 0)
+    with scripted_s3(monkeypatch) as server:
+        yield server
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("matches", [bare_only, quoted_only, either_form])
+def test_every_form_of_etag_passes(s3: ScriptedS3, matches) -> None:
+    s3.matches = matches
+    assert check(s3.open()) is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lost_responses", [0, 1])
+def test_stale_write_uses_the_form_of_etag_that_worked(s3: ScriptedS3, lost_responses: int) -> None:
+    """This store rejects all quoted ETags, and checks bare ones only while writers are racing."""
+
+    def matches(sent: str, etag: str) -> bool:
+        # The stale write is the first to follow a read of the test object by the test itself.
+        is_stale_write = sent.strip('"') != etag.strip('"') and s3.requests[-2].method == "GET"
+        return not sent.startswith('"') and (bare_only(sent, etag) or is_stale_write)
+
+    s3.matches = matches
+    statuses = [500] * lost_responses
+    s3.after_write = lambda request: statuses.pop() if request.if_match and statuses else None
+    # With a single thread, the race has one winner, so only the stale write can find the defect.
+    threads = PoolExecutor("test", 1)
+    test = StoreSelfTest(s3.open(), threads, SimEntropy(random.Random(1)))
+    try:
+        fault = asyncio.run(test.find_fault())
+    finally:
+        threads.close()
+    assert fault == "it overwrites objects that were changed by another writer (If-Match)"
+
+
+@pytest.mark.slow
+def test_store_that_forbids_listing_is_refused(s3: ScriptedS3) -> None:
+    s3.before = lambda request: 403 if request.prefix is not None else None
+    with pytest.raises(ObjectStoreRefused):
+        check(s3.open())
+    assert s3.objects == {}
+
+
+@pytest.mark.slow
+def test_policy_may_limit_listing_to_the_folders_of_backups(s3: ScriptedS3) -> None:
+    s3.before = lambda request: None if request.prefix in (None, "sets/", "p/", "log/") else 403
+    assert check(s3.open()) is None
