@@ -1,8 +1,8 @@
 """The object store interface, and an implementation backed by a directory.
 
 A store reads and writes whole objects by key, and supports conditional writes and listing by
-prefix. Calls are blocking and thread-safe. The S3 implementation is in ``storage/s3_store.py``.
-tests/storage/test_object_store.py runs the same tests on the directory, S3 and simulated stores.
+prefix. Calls are blocking and thread-safe. The other implementations are ``storage/s3_store.py``
+and ``storage/cloud_store.py``. tests/storage/test_object_store.py runs the same tests on each.
 
 Some S3-compatible stores ignore write conditions. node/snapshots/store_self_test.py detects them.
 """
