@@ -1,6 +1,8 @@
 """The Helm chart contains the manifests of ``deploy/kubernetes/base``, changed by its values."""
 
+import json
 import runpy
+import shutil
 import subprocess
 from base64 import b64decode
 from contextlib import nullcontext
@@ -16,6 +18,10 @@ from tools import chart_files
 
 CHART = KUBERNETES.with_name("chart")
 _BASE = ("network-policy", "disruptions", "defaults", "services", "nodes")
+_EARLIER_RELEASE = Path(__file__).with_name("chart_0_10_0.yaml")
+_REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+_TOLERATION = {"key": "pool", "value": "data", "effect": "NoSchedule"}
+_FROM_SECRET = {"valueFrom": {"secretKeyRef": {"name": "shop", "key": "password"}}}
 
 pytestmark = pytest.mark.slow
 
@@ -25,10 +31,14 @@ def helm(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return find_program("helm", "kubernetes-helm", tmp_path_factory.mktemp("helm"))
 
 
-def run_helm(helm: Path, folder: Path, values: dict[str, Any], verb: str, *options: str) -> str:
+def run_helm(
+    helm: Path, folder: Path, values: dict[str, Any], verb: str, *options: str, chart: Path = CHART
+) -> str:
     (folder / "values.yaml").write_text(yaml.safe_dump(values))
-    command = [helm, verb, "perdure", CHART, "--namespace=shop", "--values=values.yaml", *options]
+    command = [helm, verb, "perdure", chart, "--namespace=shop", "--values=values.yaml", *options]
     environment = {"HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig")}
+    if (releases := folder / "releases.json").exists():
+        environment |= {"HELM_DRIVER": "memory", "HELM_MEMORY_DRIVER_DATA": str(releases)}
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -38,10 +48,24 @@ def render(
     helm: Path, folder: Path, *options: str, **values: Any
 ) -> dict[tuple[str, str], Manifest]:
     """Returns the manifests of the chart by kind and name."""
-    text = run_helm(helm, folder, values, "template", *options)
+    return parse(run_helm(helm, folder, values, "template", *options))
+
+
+def parse(text: str) -> dict[tuple[str, str], Manifest]:
     manifests: list[Manifest] = list(yaml.safe_load_all(text))
     check_manifests(manifests)
     return {(item["kind"], item["metadata"]["name"]): item for item in manifests}
+
+
+def dry_run(
+    helm: Path, folder: Path, values: dict[str, Any], verb: str, *options: str
+) -> tuple[str, str]:
+    """Returns the manifests and the notes of an install or an upgrade."""
+    options += ("--dry-run=client", "--disable-openapi-validation", "--output=json")
+    # Helm contacts the cluster even for this kind of dry run.
+    with serve_stateful_set(documents("base/nodes.yaml")[0], "other", folder / "kubeconfig"):
+        release = json.loads(run_helm(helm, folder, values, verb, *options))
+    return release["manifest"], release["info"]["notes"]
 
 
 def test_chart_contains_manifests_unchanged(helm: Path, tmp_path: Path) -> None:
@@ -160,6 +184,13 @@ def test_programs_run_in_nodes_and_in_separate_workers(helm: Path, tmp_path: Pat
         ({"replicas": "four"}, "must be a whole number"),
         ({"workers": {"replicas": 2}}, "workers.program is required"),
         ({"workers": {"program": "shop.py", "count": 2}}, "workers.count is not a value"),
+        ({"workers": {"program": "shop.py", "env": ["A=b"]}}, r"workers.env\[0\] has no name"),
+        ({"extraVolumes": [{"name": "data", "emptyDir": {}}]}, "a volume named data"),
+        ({"snapshot": {"destination": "s3://bucket"}}, "snapshot is not .*: use snapshots"),
+        ({"replicaCount": 5}, "replicaCount is not .*: use replicas"),
+        ({"persistence": {"size": "1Ti"}}, "persistence is not .*: use storage"),
+        ({"storageClass": "fast"}, " storageClass is not .*: use storage.class"),
+        ({"storage": {"storageClass": "fast"}}, "storage.storageClass is not .*storage.class"),
     ],
 )
 def test_mistaken_values_are_rejected(helm, tmp_path, values, message) -> None:
@@ -176,10 +207,7 @@ def test_mistaken_values_are_rejected(helm, tmp_path, values, message) -> None:
     ],
 )
 def test_notes_warn_if_there_is_no_backup(helm, tmp_path, values) -> None:
-    # Helm 3 contacts the cluster even for this kind of dry run.
-    with serve_stateful_set(documents("base/nodes.yaml")[0], "other", tmp_path / "kubeconfig"):
-        options = ("--dry-run=client", "--disable-openapi-validation")
-        notes = run_helm(helm, tmp_path, values, "install", *options).partition("NOTES:")[2]
+    _, notes = dry_run(helm, tmp_path, values, "install")
     assert "kubectl --namespace shop rollout status" in notes
     assert ("has no backup" in notes) == (not values)
 
@@ -249,6 +277,11 @@ def template_of(made: dict[tuple[str, str], Manifest]) -> Manifest:
     return found
 
 
+def workers_of(made: dict[tuple[str, str], Manifest]) -> Manifest:
+    template: Manifest = made["Deployment", "perdure-workers"]["spec"]["template"]
+    return template
+
+
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -262,6 +295,8 @@ def template_of(made: dict[tuple[str, str], Manifest]) -> Manifest:
 )
 def test_values_stay_text(helm: Path, tmp_path: Path, value: Any, text: str) -> None:
     entries = {"KEY": value, "123": value, "on": value}
+    maps = dict.fromkeys(("podLabels", "podAnnotations", "nodeSelector"), entries)
+    variables = [{"name": name, "value": value} for name in entries]
     made = render(
         helm,
         tmp_path,
@@ -272,6 +307,8 @@ def test_values_stay_text(helm: Path, tmp_path: Path, value: Any, text: str) -> 
         settings=entries,
         secrets={"cluster": value, "credentials": entries},
         ingress={"host": value, "class": value, "tlsSecret": value, "annotations": entries},
+        workers={"program": "shop.py", "env": variables, **maps},
+        **maps,
     )
     ingress, pod = made["Ingress", "perdure"], template_of(made)["spec"]
     expected = dict.fromkeys(entries, text)
@@ -286,6 +323,12 @@ def test_values_stay_text(helm: Path, tmp_path: Path, value: Any, text: str) -> 
     assert (pod["imagePullSecrets"], pod["serviceAccountName"]) == ([{"name": text}], text)
     (claim,) = made["StatefulSet", "perdure"]["spec"]["volumeClaimTemplates"]
     assert claim["spec"]["storageClassName"] == text
+    for template in (template_of(made), workers_of(made)):
+        assert template["metadata"]["labels"].items() > expected.items()
+        assert template["metadata"]["annotations"].items() >= expected.items()
+        assert template["spec"]["nodeSelector"] == expected
+    (container,) = workers_of(made)["spec"]["containers"]
+    assert container["env"] == [{"name": name, "value": text} for name in entries]
 
 
 def test_number_that_would_lose_digits_is_rejected(helm: Path, tmp_path: Path) -> None:
@@ -326,5 +369,178 @@ def test_platform_can_choose_the_user(helm: Path, tmp_path: Path) -> None:
 
 def test_values_of_an_earlier_chart_keep_the_defaults(helm: Path, tmp_path: Path) -> None:
     missing = ("fixedUser", "serviceAccount", "imagePullSecrets", "program", "workers")
+    missing += tuple(pod_values("any"))
     made = render(helm, tmp_path, **dict.fromkeys(missing))
     assert made == render(helm, tmp_path)
+
+
+def pod_values(name: str) -> dict[str, Any]:
+    """Returns every value that both nodes and workers accept, marked with ``name``."""
+    terms = [{"matchExpressions": [{"key": name, "operator": "Exists"}]}]
+    apart = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": name}}}
+    return {
+        "nodeSelector": {"pool": name},
+        "tolerations": [{"key": name, "operator": "Exists"}],
+        "affinity": {
+            "nodeAffinity": {_REQUIRED: {"nodeSelectorTerms": terms}},
+            "podAntiAffinity": {_REQUIRED: [apart]},
+        },
+        "priorityClassName": name,
+        "podLabels": {"team": name},
+        "podAnnotations": {"owner": name},
+        "extraVolumes": [{"name": name, "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": name, "mountPath": f"/{name}"}],
+    }
+
+
+def add_pod_values(template: Manifest, values: dict[str, Any]) -> None:
+    """Changes a pod template that has no affinity as ``values`` should."""
+    metadata, pod = template["metadata"], template["spec"]
+    metadata["labels"] |= values["podLabels"]
+    metadata.setdefault("annotations", {}).update(values["podAnnotations"])
+    for name in ("nodeSelector", "tolerations", "affinity", "priorityClassName"):
+        assert name not in pod
+        pod[name] = values[name]
+    pod.setdefault("volumes", []).extend(values["extraVolumes"])
+    pod["containers"][0].setdefault("volumeMounts", []).extend(values["extraVolumeMounts"])
+
+
+def test_nodes_and_workers_have_their_own_pod_values(helm: Path, tmp_path: Path) -> None:
+    common: dict[str, Any] = {"oneMachine": True, "zonesFromNodes": True}
+    workers = {"program": "shop.py"}
+    expected = render(helm, tmp_path, workers=workers, **common)
+    common |= pod_values("nodes")
+    add_pod_values(template_of(expected), common)
+    assert render(helm, tmp_path, workers=workers, **common) == expected
+    workers |= pod_values("workers")
+    add_pod_values(workers_of(expected), workers)
+    assert render(helm, tmp_path, workers=workers, **common) == expected
+
+
+def test_affinity_keeps_nodes_on_separate_machines(helm: Path, tmp_path: Path) -> None:
+    (base,) = documents("base/nodes.yaml")
+    (rule,) = base["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"][_REQUIRED]
+    affinity = pod_values("nodes")["affinity"]
+    made = render(helm, tmp_path, affinity=affinity)
+    affinity["podAntiAffinity"][_REQUIRED].insert(0, rule)
+    assert template_of(made)["spec"]["affinity"] == affinity
+
+
+def test_pod_values_cannot_replace_or_remove_the_charts_own(helm: Path, tmp_path: Path) -> None:
+    common: dict[str, Any] = {"settings": {"A": "b"}, "secrets": {"credentials": {"C": "d"}}}
+    labels = {"app.kubernetes.io/name": "shop", "unset": None}
+    made = render(
+        helm,
+        tmp_path,
+        podLabels=labels,
+        podAnnotations={"checksum/settings": "fixed", "checksum/credentials": ""},
+        nodeSelector={"unset": None},
+        affinity={"podAntiAffinity": {_REQUIRED: []}, "nodeAffinity": None},
+        workers={"program": "shop.py", "podLabels": labels, "tolerations": None},
+        **common,
+    )
+    assert made == render(helm, tmp_path, workers={"program": "shop.py"}, **common)
+
+
+def test_scale_down_job_can_run_alongside_the_nodes(helm: Path, tmp_path: Path) -> None:
+    values = pod_values("nodes")
+    installed = render(helm, tmp_path, replicas=4, **values)["StatefulSet", "perdure"]
+    values["tolerations"].append(_TOLERATION)
+    options = ("--is-upgrade", "--dry-run=server", "--disable-openapi-validation")
+    with serve_stateful_set(installed, "shop", tmp_path / "kubeconfig"):
+        made = render(helm, tmp_path, *options, replicas=3, **values)
+    job = made["Job", "perdure-scale-down"]["spec"]["template"]
+    for name in ("nodeSelector", "tolerations", "priorityClassName"):
+        assert job["spec"][name] == values[name]
+    assert not job["spec"].keys() & {"affinity", "volumes"}
+    labels = {"app.kubernetes.io/name": "perdure-scale-down", "perdure-admin": "allowed"}
+    assert job["metadata"] == {"labels": labels}
+
+
+def test_worker_variables_can_be_a_map_or_a_list(helm: Path, tmp_path: Path) -> None:
+    password = {"name": "PASSWORD", **_FROM_SECRET}
+    url = {"name": "DATABASE_URL", "value": "postgres://shop:$(PASSWORD)@db"}
+    for env, expected in (
+        ({"PASSWORD": _FROM_SECRET, "DATABASE_URL": url["value"]}, [url, password]),
+        ([password, url, {"name": "EMPTY"}], [password, url, {"name": "EMPTY", "value": ""}]),
+    ):
+        made = render(helm, tmp_path, workers={"program": "shop.py", "env": env})
+        assert workers_of(made)["spec"]["containers"][0]["env"] == expected
+
+
+def test_cloud_credentials_reach_the_nodes(helm: Path, tmp_path: Path) -> None:
+    credentials = {"GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps({"private_key": "a\nb"}, indent=2)}
+    account = {"AZURE_STORAGE_ACCOUNT_NAME": "shop"}
+    made = render(helm, tmp_path, settings=account, secrets={"credentials": credentials})
+    assert read_secret(made, "perdure-credentials") == credentials
+    assert made["ConfigMap", "perdure-settings"]["data"] == account
+    assert made["NetworkPolicy", "perdure"]["spec"]["policyTypes"] == ["Ingress"]
+
+
+def list_unknown_keys(notes: str) -> list[str]:
+    return [line.strip() for line in notes.partition("have no effect")[2].splitlines()[2:]]
+
+
+def test_notes_list_unknown_keys(helm: Path, tmp_path: Path) -> None:
+    values = {
+        "x-anchors": {"cpu": 1},
+        "image": {"pullPolicy": "Always"},
+        "ingress": {"enabled": False},
+        "secrets": {"existing": "shop"},
+        "serviceAccount": {"automount": True},
+        "storage": {"accessMode": "ReadWriteOnce"},
+        "workers": {"program": "shop.py", "image": {"name": "shop"}},
+    }
+    _, notes = dry_run(helm, tmp_path, values, "install")
+    assert list_unknown_keys(notes) == [
+        *("image.pullPolicy", "ingress.enabled", "secrets.existing", "serviceAccount.automount"),
+        *("storage.accessMode", "workers.image.name", "x-anchors"),
+    ]
+
+
+def test_notes_list_no_key_that_has_a_purpose(helm: Path, tmp_path: Path) -> None:
+    workers = yaml.safe_load(_EARLIER_RELEASE.read_text())["values"]["workers"]
+    workers |= {"image": {"repository": "shop", "tag": 7}, "graceSeconds": 5, "resources": {}}
+    values = {
+        **pod_values("nodes"),
+        "workers": workers | pod_values("workers"),
+        "replicas": 3,
+        "snapshots": {"destination": "gs://bucket"},
+        "settings": {"snapshot": "text"},
+        "secrets": {"credentials": {"KEY": "key"}},
+        "serviceAccount": {"annotations": {"role": "a"}},
+        "global": {"region": "eu"},
+        "enabled": True,
+        "persistence": None,
+    }
+    assert "WARNING" not in dry_run(helm, tmp_path, values, "install")[1]
+
+
+@pytest.mark.parametrize("option", ["--reuse-values", "--reset-then-reuse-values"])
+def test_earlier_release_is_upgraded_despite_mistaken_keys(helm, tmp_path, option) -> None:
+    earlier = yaml.safe_load(_EARLIER_RELEASE.read_text())
+    mistakes = {"replicaCount": 5, "storage": {"storageClass": "fast"}, "debug": True}
+    chart = {"metadata": {"name": "perdure", "version": "0.10.0"}, "values": earlier["defaults"]}
+    release = {"name": "perdure", "namespace": "shop", "version": 1, "info": {"status": "deployed"}}
+    release |= {"chart": chart, "config": earlier["values"] | mistakes}
+    (tmp_path / "releases.json").write_text(json.dumps([release]))
+    text, notes = dry_run(helm, tmp_path, {"workers": {"count": 2}}, "upgrade", option)
+    made = parse(text)
+    assert made["Deployment", "perdure-workers"] == earlier["workers"]
+    assert template_of(made)["metadata"] == earlier["node_metadata"]
+    assert list_unknown_keys(notes) == [
+        "debug",
+        "replicaCount (use replicas)",
+        "storage.storageClass (use storage.class)",
+        "workers.count",
+    ]
+
+
+def test_chart_works_as_a_subchart(helm: Path, tmp_path: Path) -> None:
+    parent = tmp_path / "shop"
+    shutil.copytree(CHART, parent / "charts" / "perdure")
+    (parent / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+    own = pod_values("nodes")
+    values = {"replicaCount": 2, "global": {"region": "eu"}, "perdure": {"enabled": True, **own}}
+    made = parse(run_helm(helm, tmp_path, values, "template", chart=parent))
+    assert made == render(helm, tmp_path, **own)

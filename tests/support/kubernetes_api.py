@@ -10,12 +10,12 @@ from pathlib import Path
 from tests.support.kubernetes_manifests import Manifest
 
 _KINDS = {
-    "v1": ("ConfigMap", "Service"),
+    "v1": ("ConfigMap", "Secret", "Service", "ServiceAccount"),
     "admissionregistration.k8s.io/v1": (
         "ValidatingAdmissionPolicy",
         "ValidatingAdmissionPolicyBinding",
     ),
-    "apps/v1": ("StatefulSet",),
+    "apps/v1": ("Deployment", "StatefulSet"),
     "batch/v1": ("Job",),
     "networking.k8s.io/v1": ("NetworkPolicy",),
     "policy/v1": ("PodDisruptionBudget",),
