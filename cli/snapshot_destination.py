@@ -1,11 +1,19 @@
 """Opens the snapshot destination, for commands that work without a node."""
 
+from urllib.parse import urlsplit
+
 import click
 from msgspec.structs import replace
 
+from perdure.cli.output import print_warning
 from perdure.core.errors import InvalidConfiguration
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.storage.object_store import ObjectStore
+
+_S3_SETTINGS = (
+    *("snapshots.endpoint-url", "snapshots.region"),
+    *("snapshots.path-style", "snapshots.aws-profile"),
+)
 
 
 def open_destination(
@@ -24,7 +32,21 @@ def open_destination(
     store = open_store(config)
     if store is None:
         raise InvalidConfiguration(
-            "no destination is set: use --destination s3://bucket/prefix, or set "
-            "snapshots.destination"
+            "no destination is set: use --destination with a URL such as s3://bucket/prefix, or "
+            "set snapshots.destination"
         )
+    _warn_of_s3_settings(loaded, config.destination or "")
     return store
+
+
+def _warn_of_s3_settings(loaded: ResolvedConfig, url: str) -> None:
+    """Warns of settings that seem to configure a Google Cloud or Azure store, but don't."""
+    from perdure.storage.cloud_store import CLOUD_SCHEMES
+
+    if urlsplit(url).scheme not in CLOUD_SCHEMES:
+        return
+    for setting, value, source in loaded.rows():
+        if setting.key in _S3_SETTINGS and value != setting.default:
+            print_warning(
+                f"{setting.key} ({source.name}) is ignored for {url}: it applies only to s3://"
+            )

@@ -75,8 +75,8 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
     @click.option(
         "--destination",
         metavar="URL",
-        help="Location of the snapshots: s3://bucket/prefix or file:///directory.  [default: "
-        "snapshots.destination]",
+        help="Location of the snapshots: s3://bucket/prefix, gs://bucket/prefix, "
+        "az://container/prefix or file:///directory.  [default: snapshots.destination]",
     )
     @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
     @settings_options
@@ -423,13 +423,15 @@ def _plan_takeover(
     Writing to either would supersede any newer state there. Unless ``accepts_loss`` is true, such
     state is therefore an error in the destination, and rules out ``source`` with a warning.
     """
+    from perdure.node.runtime.snapshot_setup import open_store
     from perdure.node.snapshots.restore_loss import survey_loss
     from perdure.node.snapshots.takeover import plan_takeover
 
     found, loss = survey_loss(source, backup, replays=replays)
     replaced = [found] if accepts_loss or not loss else []
-    if (url := loaded.config.snapshots.destination) is not None:
-        found, own_loss = survey_loss(open_destination(loaded, None), backup, replays=replays)
+    if (destination := open_store(loaded.config.snapshots)) is not None:
+        url = loaded.config.snapshots.destination
+        found, own_loss = survey_loss(destination, backup, replays=replays)
         if own_loss and not accepts_loss:
             raise NewerSnapshotsExist(
                 f"{url} holds newer state: {own_loss}. Restore from there without naming a set "

@@ -4,15 +4,18 @@ The account and the credentials come from the provider's environment variables, 
 workload's identity. On Google Cloud, an object's generation serves as its ETag.
 
 A repeated conditional write may conflict with its own first attempt, so obstore must never retry
-one.
+one. Errors aren't chained to obstore's, whose text may contain credentials.
 """
 
+import os
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
+from perdure.core.limits import MIB
+from perdure.storage.cloud_errors import Failure, parse_failure
 from perdure.storage.object_store import (
     Absent,
     Condition,
@@ -21,12 +24,37 @@ from perdure.storage.object_store import (
     StoredObject,
 )
 
+CLOUD_SCHEMES = ("gs", "az")
+
+CLOUD_CONNECT_TIMEOUT_MS = 5_000
+# How long a request tolerates silence. See ``_timeout_ms`` for large uploads.
+CLOUD_READ_TIMEOUT_MS = 20_000
+
+# obstore also limits a request's total time. This is long enough never to end one that progresses.
+_TOTAL_TIMEOUT = timedelta(hours=1)
+# Callers retry too, so obstore only has to bridge brief failures.
 _RETRIES_MAX = 3
-_TIMEOUTS = {"connect_timeout": "5s", "read_timeout": "20s", "timeout": "10m"}
-# obstore raises the same error for a missing object and a missing bucket.
+_RETRY_PERIOD = timedelta(seconds=30)
+# Objects are converted in chunks of this size, so that a long listing doesn't hold the GIL.
+_LISTING_CHUNK_OBJECTS = 1_000
+
+_BUSY = (408, 429)
 _NO_BUCKET = ("NoSuchBucket", "ContainerNotFound")
+_ADVICE = {
+    "gs": "Check the bucket's name, and the permissions of the workload's identity or of the key "
+    "file in GOOGLE_APPLICATION_CREDENTIALS",
+    "az": "Check the container's name, AZURE_STORAGE_ACCOUNT_NAME, and the permissions of the "
+    "workload's identity or of AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN",
+}
 
 T = TypeVar("T")
+
+
+class _Failed(Exception):
+    """Raised if a request fails. The caller decides what the failure means."""
+
+    def __init__(self, failure: Failure) -> None:
+        self.failure = failure
 
 
 class CloudStore:
@@ -36,11 +64,11 @@ class CloudStore:
         parts = urlsplit(url)
         prefix = unquote(parts.path).strip("/")
         self._url = url
-        self._is_google = parts.scheme == "gs"
+        self._scheme = parts.scheme
         self._bucket = parts.netloc
         self._prefix = f"{prefix}/" if prefix else ""
-        self._tag = "version" if self._is_google else "e_tag"
-        self._clients: dict[int, Any] = {}
+        self._tag = "version" if parts.scheme == "gs" else "e_tag"
+        self._clients: dict[tuple[int, int], Any] = {}  # by retries and timeout
 
     def get(self, key: str) -> StoredObject | None:
         def get(client: Any) -> StoredObject:
@@ -48,7 +76,7 @@ class CloudStore:
             tag = response.meta[self._tag]
             return StoredObject(bytes(response.bytes()), tag)
 
-        return self._call(get)
+        return self._find(get)
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
         mode: str | dict[str, str] = "overwrite"
@@ -60,69 +88,147 @@ class CloudStore:
             tag: str = written[self._tag]
             return tag
 
-        tag = self._call(put, _RETRIES_MAX if condition is None else 0)
-        if tag is None:
-            raise ConditionFailed(key)
-        return tag
+        retries = _RETRIES_MAX if condition is None else 0
+        try:
+            return self._call(put, retries, len(content))
+        except _Failed as error:
+            if condition is not None and _is_unmet(condition, error.failure):
+                raise ConditionFailed(f"{key}: {error.failure.reason}") from None
+            self._raise(error.failure)
 
     def delete(self, key: str) -> None:
-        self._call(lambda client: client.delete(self._prefix + key))
+        self._find(lambda client: client.delete(self._prefix + key))
 
     def list(self, prefix: str, after: str = "") -> Iterator[ListedObject]:
-        folder = (self._prefix + prefix).rpartition("/")[0] or None
-        offset = self._prefix + after if after else None
-        items = self._call(lambda client: client.list(folder, offset=offset).collect())
-        for item in sorted(items or (), key=lambda item: item["path"]):
-            key = item["path"].removeprefix(self._prefix)
-            if key.startswith(prefix) and key > after:
-                modified_ms = int(item["last_modified"].timestamp() * 1000)
-                yield ListedObject(key, item["size"], modified_ms)
+        start, offset = self._prefix + prefix, self._prefix + after
 
-    def _call(self, operation: Callable[[Any], T], retries: int = _RETRIES_MAX) -> T | None:
-        """Returns the operation's result, or None if its object doesn't exist."""
+        def list_folder(client: Any) -> Iterator[ListedObject]:
+            # obstore lists only whole folders, and some servers ignore the offset.
+            chunks = client.list(
+                start.rpartition("/")[0] or None,
+                offset=offset if after else None,
+                chunk_size=_LISTING_CHUNK_OBJECTS,
+            )
+            for chunk in chunks:
+                for item in chunk:
+                    if item["path"].startswith(start) and item["path"] > offset:
+                        modified_ms = int(item["last_modified"].timestamp() * 1000)
+                        key = item["path"].removeprefix(self._prefix)
+                        yield ListedObject(key, item["size"], modified_ms)
+
         try:
-            from obstore import exceptions as errors
-        except ImportError as error:
+            objects = self._call(lambda client: [*list_folder(client)])
+        except _Failed as error:
+            self._raise(error.failure)
+        # Azure accounts with a hierarchical namespace don't list objects in key order.
+        yield from sorted(objects, key=lambda item: item.key)
+
+    # --- Requests -------------------------------------------------------------------------------
+
+    def _find(self, operation: Callable[[Any], T]) -> T | None:
+        """Like ``_call``, but returns None if the object doesn't exist."""
+        try:
+            return self._call(operation)
+        except _Failed as error:
+            if _is_missing(error.failure):
+                return None
+            self._raise(error.failure)
+
+    def _call(
+        self, operation: Callable[[Any], T], retries: int = _RETRIES_MAX, upload_bytes: int = 0
+    ) -> T:
+        client = self._client(retries, _timeout_ms(upload_bytes))
+        from obstore.exceptions import BaseError, InvalidPathError
+
+        try:
+            return operation(client)
+        except InvalidPathError as error:
             raise ObjectStoreRefused(
-                f"snapshots at {self._url} require the obstore package: pip install "
-                "'perdure[cloud]'"
-            ) from error
-        if retries not in self._clients:
-            try:
-                self._clients[retries] = self._make_client(retries)
-            except errors.BaseError as error:
-                raise self._refused(error) from None
-        try:
-            return operation(self._clients[retries])
-        except FileNotFoundError as error:
-            if any(code in str(error) for code in _NO_BUCKET):
-                raise self._refused(error) from None
-            return None
-        except (errors.AlreadyExistsError, errors.PreconditionError) as error:
-            if retries:  # There was no condition, so this is a lease or a retention policy.
-                raise self._refused(error) from None
-            raise ConditionFailed(_summary(error)) from None
-        except (errors.PermissionDeniedError, errors.UnauthenticatedError) as error:
-            raise self._refused(error) from None
-        except (errors.BaseError, OSError) as error:
-            raise ObjectStoreUnavailable(
-                f"{self._url} can't be reached or responds with errors: {_summary(error)}"
+                f"{self._url} can't be listed: {_parse(error).reason}. Delete that object, or "
+                "choose another prefix"
+            ) from None
+        except (BaseError, OSError) as error:
+            raise _Failed(_parse(error)) from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # The class can't be imported.
+                raise
+            raise ObjectStoreRefused(
+                f"a request to {self._url} can't be built: check the endpoint and the credentials "
+                "in the environment for a missing https://, spaces or a trailing newline"
             ) from None
 
-    def _refused(self, error: Exception) -> ObjectStoreRefused:
-        return ObjectStoreRefused(
-            f"{self._url} can't be used: {_summary(error)}. Check its name and the credentials"
-        )
+    def _raise(self, failure: Failure) -> NoReturn:
+        is_refusal = 400 <= (failure.status or 0) < 500 and failure.status not in _BUSY
+        if is_refusal or failure.is_for_token:
+            # A client looks for credentials only when it is created. They may have changed since.
+            self._clients = {}
+        reason = failure.reason
+        if failure.is_for_token:
+            reason = f"the request for an access token failed: {reason}"
+        if is_refusal:
+            raise self._refused(reason) from None
+        advice = f". {_ADVICE[self._scheme]}" if failure.is_for_token else ""
+        raise ObjectStoreUnavailable(
+            f"{self._url} can't be reached or responds with errors: {reason}{advice}"
+        ) from None
 
-    def _make_client(self, retries: int) -> Any:
-        from obstore.store import AzureStore, GCSStore
+    def _refused(self, reason: str) -> ObjectStoreRefused:
+        return ObjectStoreRefused(f"{self._url} can't be used: {reason}. {_ADVICE[self._scheme]}")
 
-        retry: Any = {"max_retries": retries, "retry_timeout": timedelta(seconds=60)}
-        # Plain HTTP is used only if the endpoint's URL asks for it.
-        options: Any = {**_TIMEOUTS, "allow_http": True}
-        store = GCSStore if self._is_google else AzureStore
-        return store(self._bucket, client_options=options, retry_config=retry)
+    def _client(self, retries: int, timeout_ms: int) -> Any:
+        client = self._clients.get(key := (retries, timeout_ms))
+        if client is None:  # Threads that race here create a client each, which is harmless.
+            client = self._clients[key] = self._make_client(*key)
+        return client
+
+    def _make_client(self, retries: int, timeout_ms: int) -> Any:
+        try:
+            from obstore.exceptions import BaseError
+            from obstore.store import AzureStore, GCSStore
+        except ImportError as error:
+            raise ObjectStoreRefused(
+                f"snapshots in {self._url} require the obstore package: pip install "
+                "'perdure[cloud]'"
+            ) from error
+        try:
+            return (GCSStore if self._scheme == "gs" else AzureStore)(
+                self._bucket,
+                client_options={
+                    "allow_http": True,  # only used if an endpoint's URL begins with http://
+                    "connect_timeout": timedelta(milliseconds=CLOUD_CONNECT_TIMEOUT_MS),
+                    "read_timeout": timedelta(milliseconds=timeout_ms),
+                    "timeout": _TOTAL_TIMEOUT,
+                },
+                retry_config={"max_retries": retries, "retry_timeout": _RETRY_PERIOD},
+            )
+        except BaseError as error:
+            raise self._refused(_parse(error).reason) from None
 
 
-def _summary(error: Exception) -> str:
-    return " ".join(str(error).partition("\n\nDebug source:")[0].split())
+def _timeout_ms(upload_bytes: int) -> int:
+    """Returns a request's timeout, which allows for an upload speed of about 50 kB/s.
+
+    obstore counts the time that it spends sending as silence. Each timeout needs a client of its
+    own, so sizes are rounded up to 1, 4, 16 MiB and so on.
+    """
+    factor = 1
+    while factor * MIB < upload_bytes:
+        factor *= 4
+    return factor * CLOUD_READ_TIMEOUT_MS
+
+
+def _parse(error: Exception) -> Failure:
+    return parse_failure(str(error), os.environ)
+
+
+def _is_missing(failure: Failure) -> bool:
+    return failure.status == 404 and failure.code not in _NO_BUCKET and not failure.is_for_token
+
+
+def _is_unmet(condition: Condition, failure: Failure) -> bool:
+    # Azure also responds with 409 and 412 if a lease or a retention policy forbids the write.
+    if failure.code == "BlobAlreadyExists" or (
+        failure.status == 412 and "Lease" not in failure.code
+    ):
+        return True
+    return not isinstance(condition, Absent) and _is_missing(failure)

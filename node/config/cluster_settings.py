@@ -181,11 +181,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(DESTINATION, "none"),
         SERVERS.guarding(Risk.DATA),
-        "Restore a new node or cluster from the snapshots at `s3://bucket/prefix` or "
-        "`file:///directory`. Use the same value on every node, and configure access to the store "
-        "under `snapshots`. This setting is read only if there is no data yet. It is usually the "
-        "same as `snapshots.destination`. If that destination contains a newer set, the node "
-        "refuses to start.",
+        "Restore a new node or cluster from the snapshots at this URL. Use the same value on "
+        "every node, and configure access to the store as you would for `snapshots.destination`. "
+        "This setting is read only if there is no data yet. It is usually the same as "
+        "`snapshots.destination`. If that destination contains a newer set, the node refuses to "
+        "start.",
     )
     restore_set: str | None = setting(
         None,

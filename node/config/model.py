@@ -261,9 +261,11 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(DESTINATION, "none"),
         SERVERS,
-        "Where to store snapshots: either `file:///directory`, or `s3://bucket/prefix` for S3 and "
-        "compatible stores (requires `pip install 'perdure[s3]'`). Clusters must not share a "
-        "destination. With `none`, no snapshots are taken.",
+        "Where to store snapshots: `file:///directory`, `s3://bucket/prefix` for S3 and compatible "
+        "stores, `gs://bucket/prefix` for Google Cloud Storage (experimental), or "
+        "`az://container/prefix` for Azure Blob Storage. S3 requires the `s3` extra, and the last "
+        "two require the `cloud` extra. Clusters must not share a destination. With `none`, no "
+        "snapshots are taken.",
     )
     interval_ms: int | None = setting(
         15 * _MINUTE_MS,
@@ -300,7 +302,7 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         None,
         optional(URL, "auto"),
         _S3,
-        "The URL of the object store. `auto` uses AWS S3 in `snapshots.region`.",
+        "The URL of the S3-compatible store. `auto` uses AWS S3 in `snapshots.region`.",
     )
     region: str | None = setting(
         None,

@@ -2,7 +2,7 @@
 
 import re
 from ipaddress import ip_address
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 
@@ -152,7 +152,17 @@ def parse_destination(text: str) -> str:
     is_folder = parts.scheme == "file" and not parts.netloc and len(parts.path) > 1
     if not (is_bucket or is_folder) or parts.query or parts.fragment or _has_control(url):
         raise ValueError(f"expected {DESTINATION_SYNTAX}")
+    # Only S3's client accepts any text as a key.
+    if parts.scheme in ("gs", "az") and not _is_plain_path(unquote(parts.path).strip("/")):
+        raise ValueError(
+            "expected a prefix without doubled slashes, control characters, or folders named '.' "
+            "or '..'"
+        )
     return url
+
+
+def _is_plain_path(path: str) -> bool:
+    return not path or not (_has_control(path) or {"", ".", ".."} & set(path.split("/")))
 
 
 def _has_control(text: str) -> bool:

@@ -65,7 +65,7 @@ from perdure.node.snapshots.table_backup import (
 )
 from perdure.node.snapshots.takeover import Takeover, take_over
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
-from perdure.storage.cloud_store import CloudStore
+from perdure.storage.cloud_store import CLOUD_SCHEMES, CloudStore
 from perdure.storage.data_directory import COPIES_FOLDER
 from perdure.storage.disk import Disk
 from perdure.storage.encrypted_store import SealedStore, read_sealing_keys
@@ -113,7 +113,7 @@ def _open_destination(config: SnapshotsConfig, destination: str) -> ObjectStore:
     parts = urlsplit(destination)
     if parts.scheme == "file":
         return DirectoryStore(Path(unquote(parts.path)))
-    if parts.scheme != "s3":
+    if parts.scheme in CLOUD_SCHEMES:
         return CloudStore(destination)
     return S3Store(
         S3Options(

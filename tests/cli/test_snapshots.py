@@ -6,6 +6,7 @@ import click
 import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
+from tests.storage.gcs_imitation import gcs_imitation, make_gcs_bucket
 from tests.support.snapshot_sets import OWNER, add_member, make_set
 
 from perdure.cli import exit_codes
@@ -64,6 +65,18 @@ def test_restore_rejects_directory_of_workers(
     done = restore(terminal, bucket, folder)
     assert (done.code, "was created for 2 engine" in done.err) == (exit_codes.CONFIGURATION, True)
     assert len(list(folder.iterdir())) == 1
+
+
+@pytest.mark.slow
+def test_s3_setting_with_another_cloud_causes_a_warning(
+    terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with gcs_imitation() as url:
+        for name, value in make_gcs_bucket(url).settings.items():
+            monkeypatch.setenv(name, value)
+        assert "ignored" not in terminal.type("snapshots", "list").err
+        done = terminal.type("snapshots", "list", "--set", "snapshots.region=eu-west-1")
+    assert (done.code, done.err.count("is ignored"), "snapshots.region" in done.err) == (0, 1, True)
 
 
 def test_destination_from_configuration(

@@ -180,6 +180,7 @@ def test_conditions_name_settings() -> None:
         ({"snapshots.region": "a", "cluster.restore-from": "s3://bucket"}, None),
         ({"ui.label": "a", "ui.mode": "off"}, "ui.label"),
         ({"shutdown-timeout": "1s"}, "shutdown-timeout"),
+        ({"snapshots.region": "a", "snapshots.destination": "gs://abc"}, "snapshots.region"),
         ({"shutdown-timeout": "1s", "snapshots.destination": "file:///a"}, None),
         ({"cluster.restore-set": "a"}, "cluster.restore-set"),
     ],

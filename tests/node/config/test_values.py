@@ -134,6 +134,9 @@ def test_formatted_size_parses_to_same_value(size: int) -> None:
     [
         ("s3://bucket", "s3://bucket"),
         ("s3://my-bucket.eu/some/prefix/", "s3://my-bucket.eu/some/prefix"),
+        ("s3://bucket/a//b/../c", "s3://bucket/a//b/../c"),
+        ("gs://my_bucket.eu/a b/100%25//", "gs://my_bucket.eu/a b/100%25"),
+        ("az://my-container", "az://my-container"),
         (" file:///srv/snapshots ", "file:///srv/snapshots"),
     ],
 )
@@ -143,8 +146,19 @@ def test_parses_snapshot_destination(text: str, destination: str) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["", "s3://", "s3://B", "s3://bucket?x=1", "gs://bucket", "file://", "file://host/x", "/srv/x"],
+    [
+        *("", "s3://", "s3://B", "s3://my_bucket", "s3://bucket?x=1", "ftp://bucket", "gs://"),
+        *("az://account.blob.core.windows.net/x", "az://container@account", "az://container?sig=1"),
+        *("file://", "file://host/x", "/srv/x"),
+    ],
 )
 def test_invalid_snapshot_destination_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="s3://bucket/prefix"):
         parse_destination(text)
+
+
+@pytest.mark.parametrize("scheme", ["gs", "az"])
+@pytest.mark.parametrize("prefix", ["a//b", "a/%2Fb", "a/../b", ".", "a%0Ab"])
+def test_prefix_that_a_cloud_store_cannot_use_is_rejected(scheme: str, prefix: str) -> None:
+    with pytest.raises(ValueError, match="doubled slashes"):
+        parse_destination(f"{scheme}://bucket/{prefix}")
