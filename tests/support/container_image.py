@@ -19,7 +19,7 @@ PORTS = {
 
 def image_environment() -> dict[str, str]:
     text = (DEPLOY / "Dockerfile").read_text()
-    return dict(re.findall(r"(PERDURE_\w+)=(\S+)", text))
+    return dict(re.findall(r"(_?PERDURE_\w+)=(\S+)", text))
 
 
 def config_of(environment: dict[str, str]) -> Config:
