@@ -83,7 +83,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def responder(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Responder]:
-    """Runs a server that stands in for the stores and the metadata services of both clouds."""
+    """Runs a server, and points every endpoint of both clouds at it."""
     with Responder() as server:
         for name in ("GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"):
             monkeypatch.setenv(name, server.host)
@@ -293,32 +293,33 @@ def test_missing_library_is_reported(store: CloudStore, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("status", "error"), [(DROP, ObjectStoreUnavailable), (404, ObjectStoreRefused)]
 )
-def test_late_credentials_are_used(
-    store: CloudStore,
-    responder: Responder,
-    monkeypatch: pytest.MonkeyPatch,
-    status: int,
-    error: type[Exception],
+def test_credentials_are_looked_up_again_if_there_is_no_token(
+    responder: Responder, monkeypatch: pytest.MonkeyPatch, status: int, error: type[Exception]
 ) -> None:
-    monkeypatch.delenv("GOOGLE_SERVICE_ACCOUNT_KEY")
     monkeypatch.delenv("AZURE_STORAGE_SAS_TOKEN")
+    for name in ("AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"):
+        monkeypatch.setenv(name, SECRET)
+    store = CloudStore("az://bucket")
     responder.fail(status)
-    with pytest.raises(error, match=r"access token failed.*(GOOGLE|AZURE)_"):
+    with pytest.raises(error, match=r"access token failed.*AZURE_") as caught:
         store.put("k", b"1", Match("1"))
-    set_variables(monkeypatch, gcs_environment(responder.url) | azure_environment(responder.url))
+    assert_hides_secret(caught.value)
+    set_variables(monkeypatch, azure_environment(responder.url))
     responder.responses = [(200, "")]
     assert store.put("k", b"1", Match("1")) == "2"
 
 
-def test_replaced_key_file_is_used(
+def test_late_or_replaced_key_file_is_used(
     responder: Responder, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     path = tmp_path / "key.json"
-    path.write_text(gcs_environment(responder.url)["GOOGLE_SERVICE_ACCOUNT_KEY"])
     monkeypatch.delenv("GOOGLE_SERVICE_ACCOUNT_KEY")
     monkeypatch.delenv("GOOGLE_BASE_URL")
     monkeypatch.setenv("GOOGLE_SERVICE_ACCOUNT", str(path))
     store = CloudStore("gs://bucket")
+    with pytest.raises(ObjectStoreRefused, match="Unable to open"):
+        store.put("k", b"1")
+    path.write_text(gcs_environment(responder.url)["GOOGLE_SERVICE_ACCOUNT_KEY"])
     responder.responses = [(401, ""), (200, "")]
     with pytest.raises(ObjectStoreRefused, match="401"):
         store.put("k", b"1")
