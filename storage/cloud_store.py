@@ -149,8 +149,8 @@ class CloudStore:
             ) from None
         except (BaseError, OSError) as error:
             raise _Failed(_parse(error)) from None
-        except BaseException as error:
-            if type(error).__name__ != "PanicException":  # The class can't be imported.
+        except BaseException as error:  # bulkhead: a panic in Rust, whose class can't be imported
+            if type(error).__name__ != "PanicException":
                 raise
             raise ObjectStoreRefused(
                 f"a request to {self._url} can't be built: check the endpoint and the credentials "
