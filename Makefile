@@ -116,7 +116,7 @@ long: $(LONG_PARTS)  ## Run all long parts, which takes about two hours.
 long-cluster: install  ## Run the long tests of procedures on real processes.
 	$(PYTEST) --suite $@
 
-long-backup: install  ## Run the long tests of restores, splits and upgrades.
+long-backup: install  ## Run the long tests of object stores, restores, splits and upgrades.
 	$(PYTEST) --suite $@
 
 long-simulation: install  ## Run more seeds of each simulation, and check that it notices broken rules.

@@ -52,7 +52,7 @@ jobs:
             3.11
           cache: pip
           cache-dependency-path: constraints.txt
-      # The tests install Helm and SeaweedFS from conda-forge.
+      # The tests install Helm, SeaweedFS and MinIO from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

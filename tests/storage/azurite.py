@@ -58,4 +58,4 @@ def make_azure_container(endpoint_url: str) -> Destination:
     headers["Authorization"] = f"SharedKey {_ACCOUNT}:{signature.decode()}"
     url = f"{endpoint_url}{path}?restype=container"
     urlopen(Request(url, headers=headers, method="PUT")).close()
-    return Destination(f"az://{name}/some/prefix", azure_environment(endpoint_url))
+    return Destination(f"az://{name}/some/prefix", azure_environment(endpoint_url), endpoint_url)

@@ -49,7 +49,7 @@ def make_gcs_bucket(endpoint_url: str) -> Destination:
     """Creates a new bucket, and returns a prefix in it."""
     name = f"snapshots-{uuid4().hex}"
     urlopen(Request(f"{endpoint_url}/{name}", b"", method="PUT")).close()
-    return Destination(f"gs://{name}/some/prefix", gcs_environment(endpoint_url))
+    return Destination(f"gs://{name}/some/prefix", gcs_environment(endpoint_url), endpoint_url)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """A local S3 server (moto), with a separate bucket for each test."""
 
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from itertools import count
 from threading import Lock
@@ -50,15 +50,15 @@ def _respond_one_at_a_time(server: ThreadedMotoServer) -> None:
     served.app = respond
 
 
-def make_bucket(endpoint_url: str) -> S3Options:
+def make_bucket(endpoint_url: str, credentials: Mapping[str, str] = CREDENTIALS) -> S3Options:
     """Creates a new bucket and returns its options."""
     name = f"snapshots-{next(_numbers)}"
     client: Any = Session().create_client(
         "s3",
         endpoint_url=endpoint_url,
         region_name="us-east-1",
-        aws_access_key_id="test",
-        aws_secret_access_key="test",
+        aws_access_key_id=credentials["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=credentials["AWS_SECRET_ACCESS_KEY"],
     )
     client.create_bucket(Bucket=name)
     client.close()

@@ -1,5 +1,6 @@
-"""The same tests for S3, a directory, and the simulated object store."""
+"""The contract that every object store must meet, followed by tests of particular stores."""
 
+import asyncio
 import errno
 import multiprocessing
 import os
@@ -7,27 +8,36 @@ import random
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime
+from functools import cache, partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
+from uuid import uuid4
 
 import pytest
 from botocore.session import Session
 from msgspec.structs import replace
 from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
+from tests.storage.destination import Destination
+from tests.storage.gcs_imitation import PAGE_SIZE
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.storage.stores import open_client, running_store
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
+from perdure.core.executor import PoolExecutor
 from perdure.core.limits import OBJECT_WHOLE_BYTES_MAX
+from perdure.node.snapshots.store_self_test import StoreSelfTest
 from perdure.storage import s3_store
 from perdure.storage.disk import OsFile
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import (
     ABSENT,
+    Condition,
     ConditionFailed,
     Contended,
     DirectoryStore,
@@ -46,21 +56,41 @@ def server() -> Iterator[str]:
 Maker = Callable[[], ObjectStore]
 
 
-@pytest.fixture(params=["s3", "directory", "sealed", "simulated"])
-def maker(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Maker:
-    """Returns a function that creates clients of the same bucket."""
-    if request.param == "s3":
-        for name, value in CREDENTIALS.items():
-            monkeypatch.setenv(name, value)
-        options = make_bucket(request.getfixturevalue("server"))
-        return lambda: S3Store(options)
-    if request.param == "directory":
-        return lambda: DirectoryStore(tmp_path / "objects")
-    if request.param == "sealed":
+# These three are downloaded, and run as separate processes.
+_SERVERS = [
+    pytest.param(kind, marks=pytest.mark.long) for kind in ("seaweedfs", "minio", "azurite")
+]
+
+
+@pytest.fixture(scope="module")
+def find_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Destination]]:
+    """Returns a function that starts each kind of store when it is first needed."""
+    with ExitStack() as stack:
+        yield cache(
+            lambda kind: stack.enter_context(running_store(kind, tmp_path_factory.mktemp(kind)))
+        )
+
+
+@pytest.fixture(params=["directory", "sealed", "simulated", "moto", "gcs-imitation", *_SERVERS])
+def kind(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture
+def maker(
+    kind: str,
+    find_store: Callable[[str], Destination],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> Maker:
+    """Returns a function that creates clients of the same empty destination."""
+    if kind == "sealed":
         store = DirectoryStore(tmp_path / "objects")
         return lambda: SealedStore(store, [b"k" * 32], SystemEntropy())
-    bucket = SimBucket()
-    return lambda: SimObjectStore(bucket, random.Random(1))
+    if kind == "simulated":
+        bucket = SimBucket()
+        return lambda: SimObjectStore(bucket, random.Random(1))
+    return partial(open_client, find_store(kind).below(uuid4().hex), monkeypatch)
 
 
 @pytest.mark.slow
@@ -97,8 +127,6 @@ def test_put_if_absent(maker: Maker) -> None:
 @pytest.mark.slow
 def test_put_if_etag_matches(maker: Maker) -> None:
     store = maker()
-    with pytest.raises(ConditionFailed):
-        store.put("k", b"x", Match('"0123456789abcdef0123456789abcdef"'))
     first = store.put("k", b"1")
     second = store.put("k", b"2", Match(first))
     with pytest.raises(ConditionFailed):
@@ -107,6 +135,21 @@ def test_put_if_etag_matches(maker: Maker) -> None:
     found = store.get("k")
     assert found is not None
     assert found.content == b"4"
+
+
+@pytest.mark.slow
+def test_deleted_object_matches_no_etag(
+    maker: Maker, kind: str, request: pytest.FixtureRequest
+) -> None:
+    if kind == "minio":
+        reason = "this version of MinIO ignores If-Match if the object is missing"
+        request.applymarker(pytest.mark.xfail(reason=reason, raises=pytest.fail.Exception))
+    store = maker()
+    etag = store.put("k", b"1")
+    store.delete("k")
+    with pytest.raises(ConditionFailed):
+        store.put("k", b"2", Match(etag))
+    assert store.get("k") is None
 
 
 def test_delete_is_idempotent(maker: Maker) -> None:
@@ -145,6 +188,25 @@ def test_list_starts_after_a_key(maker: Maker) -> None:
         assert listed == [key for key in keys if key > after], after
 
 
+@pytest.mark.parametrize(
+    ("kind", "page_size"),
+    [
+        pytest.param("gcs-imitation", PAGE_SIZE, marks=pytest.mark.slow),
+        pytest.param("seaweedfs", 1000, marks=pytest.mark.long),
+        pytest.param("minio", 1000, marks=pytest.mark.long),
+        pytest.param("azurite", 5000, marks=pytest.mark.long),
+    ],
+)
+def test_list_continues_on_the_next_page(maker: Maker, page_size: int) -> None:
+    store = maker()
+    keys = [f"log/{number:05}" for number in range(page_size + 5)]
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda key: store.put(key, b""), keys))
+    assert [item.key for item in store.list("log/")] == keys
+    assert [item.key for item in store.list("log/", keys[1])] == keys[2:]
+    assert [item.key for item in store.list("log/", keys[-3])] == keys[-2:]
+
+
 def test_list_has_modification_times(maker: Maker) -> None:
     store = maker()
     store.put("a", b"1")
@@ -174,28 +236,57 @@ def test_conditional_put_of_large_object(maker: Maker) -> None:
 @pytest.mark.slow
 def test_one_of_several_concurrent_writers_succeeds(maker: Maker) -> None:
     stores = [maker() for _ in range(6)]
-    won: list[int] = []
     start = threading.Barrier(len(stores))
 
-    def write(number: int, store: ObjectStore) -> None:
+    def write(condition: Condition, store: ObjectStore, content: bytes) -> str:
         start.wait()
         try:
-            store.put("k", b"%d" % number, ABSENT)
-            won.append(number)
+            store.put("k", content, condition)
         except (ConditionFailed, Contended):
-            return
+            return "lost"
+        except ObjectStoreUnavailable:  # A server may keep a writer waiting until it times out.
+            return "unknown"
+        return "won"
 
-    threads = [
-        threading.Thread(target=write, args=(number, store)) for number, store in enumerate(stores)
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert len(won) == 1
-    found = stores[0].get("k")
-    assert found is not None
-    assert found.content == b"%d" % won[0]
+    condition: Condition = ABSENT
+    with ThreadPoolExecutor(len(stores)) as threads:
+        for _ in range(3):
+            contents = [uuid4().bytes for _ in stores]
+            results = threads.map(partial(write, condition), stores, contents)
+            outcomes = dict(zip(contents, results, strict=True))
+            found = stores[0].get("k")
+            assert found is not None
+            assert outcomes.pop(found.content) != "lost"
+            assert "won" not in outcomes.values()
+            condition = Match(found.etag)
+
+
+@pytest.mark.slow
+def test_self_test_passes_and_leaves_nothing_behind(maker: Maker) -> None:
+    store = maker()
+
+    async def find_fault() -> str | None:
+        with closing(PoolExecutor("test", 4)) as threads:
+            return await StoreSelfTest(store, threads, SystemEntropy()).find_fault()
+
+    assert asyncio.run(find_fault()) is None
+    assert list(store.list("")) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["moto", "gcs-imitation", *_SERVERS[1:]])
+def test_missing_bucket_is_reported(
+    kind: str, find_store: Callable[[str], Destination], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SeaweedFS is left out, because it creates a bucket on the first write."""
+    found = find_store(kind)
+    url = f"{urlsplit(found.url).scheme}://nowhere"
+    store = open_client(Destination(url, found.environment, found.endpoint_url), monkeypatch)
+    for request in (partial(store.put, "k", b""), partial(store.get, "k")):
+        with pytest.raises(ObjectStoreRefused, match="nowhere"):
+            request()
+    with pytest.raises(ObjectStoreRefused, match="nowhere"):
+        list(store.list(""))
 
 
 def _add(root: Path, count: int) -> None:
@@ -277,16 +368,6 @@ def test_failed_multipart_upload_is_aborted(server: str, monkeypatch: pytest.Mon
     client: Any = Session().create_client("s3", endpoint_url=server)
     assert "Uploads" not in client.list_multipart_uploads(Bucket=options.bucket)
     client.close()
-
-
-def test_missing_bucket_is_reported(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in CREDENTIALS.items():
-        monkeypatch.setenv(name, value)
-    store = S3Store(S3Options(bucket="nowhere", endpoint_url=server, is_path_style=True))
-    with pytest.raises(ObjectStoreRefused, match="nowhere"):
-        store.put("k", b"")
-    with pytest.raises(ObjectStoreRefused, match="nowhere"):
-        store.get("k")
 
 
 @pytest.mark.slow

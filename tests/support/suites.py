@@ -69,7 +69,10 @@ _LONG_PARTS = {
     Suite.LONG_CONFORMANCE: ["tests/compatibility/*", "tests/proto/*", "tests/web/*"],
     Suite.LONG_INTERFACES: ["tests/admin/*", "tests/cli/*"],
     Suite.LONG_DEPLOY: ["tests/server/*", "tests/repository/*", "*/containers/*", "*/wheel/*"],
-    Suite.LONG_BACKUP: ["*snapshot*", "*restore*", "*split*", "*upgrade*", "*releases*"],
+    Suite.LONG_BACKUP: [
+        *("*snapshot*", "*restore*", "*split*", "*upgrade*", "*releases*"),
+        *("*object_store*", "*lost_disk*"),
+    ],
     Suite.LONG_CLUSTER: ["*"],
 }
 # Markers that move a test to `make test-all`. The last one stands for every property test.
