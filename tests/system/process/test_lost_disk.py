@@ -1,4 +1,4 @@
-"""A node loses its disk under load, and is restored from an encrypted backup in SeaweedFS.
+"""A node loses its disk under load, and is restored from an encrypted backup in each store.
 
 Every order is charged in a step, which writes to a ledger outside the node, and is then entered in
 three books in different partitions. A restored order must end up in each book exactly once. If it
@@ -15,8 +15,7 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
-from tests.storage.s3_bucket import CREDENTIALS, make_bucket
-from tests.storage.seaweedfs import seaweedfs_server
+from tests.storage.stores import STORES, open_client, running_store
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import UNFINISHED, perdure
@@ -24,9 +23,8 @@ from tests.system.process.calls import NoResponse, post_json, request
 
 from perdure.core.entropy import SystemEntropy
 from perdure.storage.encrypted_store import SealedStore
-from perdure.storage.s3_store import S3Store
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 _CLIENTS = 4
 _BOOKS = ("stock", "receipts", "parcels")
@@ -172,26 +170,19 @@ class Shop:
         return json.loads(await asyncio.to_thread(perdure, *command, environment=self._settings))
 
 
+@pytest.mark.parametrize("kind", STORES)
 def test_node_is_restored_up_to_its_recovery_point(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in CREDENTIALS.items():
-        monkeypatch.setenv(name, value)
     key_file = tmp_path / "snapshots.key"
     key_file.touch(0o600)
     key_file.write_text("A" * 43 + "=\n")
-    with seaweedfs_server(tmp_path / "store") as url:
-        bucket = make_bucket(url)
-        settings = CREDENTIALS | {
-            "PERDURE_SNAPSHOTS__DESTINATION": f"s3://{bucket.bucket}/{bucket.prefix}",
-            "PERDURE_SNAPSHOTS__ENDPOINT_URL": url,
-            "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
-            "PERDURE_SNAPSHOTS__KEY_FILE": str(key_file),
-        }
+    with running_store(kind, tmp_path / "store") as destination:
+        settings = destination.settings | {"PERDURE_SNAPSHOTS__KEY_FILE": str(key_file)}
         shop = Shop(tmp_path, settings)
         with closing(shop.node):
             asyncio.run(shop.lose_disk_under_load())
             asyncio.run(shop.move_after_clean_stop())
-        store = SealedStore(S3Store(bucket), [], SystemEntropy())
+        store = SealedStore(open_client(destination, monkeypatch), [], SystemEntropy())
         key_ids = [store.key_id_of(item.key) for item in store.list("log/")]
         assert key_ids and all(key_ids), "increments are encrypted"

@@ -1,4 +1,4 @@
-"""An operator clears an object's state, goes back in time, and undoes that, using SeaweedFS."""
+"""An operator clears an object's state, goes back in time, and undoes that, with each store."""
 
 import asyncio
 import json
@@ -8,8 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.storage.s3_bucket import CREDENTIALS, make_bucket
-from tests.storage.seaweedfs import seaweedfs_server
+from tests.storage.stores import STORES, running_store
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
@@ -77,19 +76,12 @@ async def _rewind_and_undo(node: ServerProcess, settings: dict[str, str]) -> Non
     assert await add("bread") == ["milk", "bread"]
 
 
-def test_cleared_state_is_restored_and_the_restore_is_undone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, value in CREDENTIALS.items():
-        monkeypatch.setenv(name, value)
+@pytest.mark.parametrize("kind", STORES)
+def test_cleared_state_is_restored_and_the_restore_is_undone(kind: str, tmp_path: Path) -> None:
     (program := tmp_path / "cart.py").write_text(_PROGRAM)
-    with seaweedfs_server(tmp_path / "store") as url:
-        bucket = make_bucket(url)
-        settings = CREDENTIALS | {
-            "PERDURE_SNAPSHOTS__DESTINATION": f"s3://{bucket.bucket}/{bucket.prefix}",
-            "PERDURE_SNAPSHOTS__ENDPOINT_URL": url,
-            "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
-        }
-        with closing(ServerProcess(tmp_path, flags=[str(program), "--processes", "1"])) as node:
-            node.environment |= settings
-            asyncio.run(_rewind_and_undo(node, settings))
+    with (
+        running_store(kind, tmp_path / "store") as destination,
+        closing(ServerProcess(tmp_path, flags=[str(program), "--processes", "1"])) as node,
+    ):
+        node.environment |= destination.settings
+        asyncio.run(_rewind_and_undo(node, destination.settings))

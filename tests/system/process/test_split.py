@@ -12,6 +12,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tests.storage.destination import Destination
+from tests.storage.stores import open_client, running_store
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
@@ -31,10 +33,13 @@ _PROGRAMS = 30
 class Migration:
     """Replaces the nodes with nodes that have more partitions, at the same ports."""
 
-    def __init__(self, run: CrashRun, nodes: Sequence[ServerProcess], folder: Path) -> None:
+    def __init__(
+        self, run: CrashRun, nodes: Sequence[ServerProcess], folder: Path, store: Destination
+    ) -> None:
         self._run = run
         self._nodes = nodes
         self._folder = folder
+        self._store = store
 
     async def run(self) -> None:
         await self._wait_for_programs()
@@ -43,8 +48,8 @@ class Migration:
             assert await asyncio.to_thread(node.terminate) == 0
             shutil.rmtree(node.base_dir)
             del node.environment["PERDURE_READ_ONLY"]
-            node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = f"file://{self._folder}/new"
-        old, split = f"file://{self._folder}/old", f"file://{self._folder}/split"
+            node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = self._store.below("new").url
+        old, split = self._store.below("old").url, self._store.below("split").url
         await self._snapshots(
             *("split", "--destination", old, "--to", split),
             *("--partitions", str(_PARTITIONS), "--work-dir", str(self._folder)),
@@ -99,43 +104,51 @@ class Migration:
     async def _snapshots(self, *arguments: str) -> str:
         settings = self._nodes[0].environment
         key = {name: value for name, value in settings.items() if name.endswith("KEY_FILE")}
-        return await asyncio.to_thread(perdure, "snapshots", *arguments, environment=key)
+        environment = key | self._store.environment
+        return await asyncio.to_thread(perdure, "snapshots", *arguments, environment=environment)
 
     async def _wait_for_programs(self) -> None:
         count = len(self._run.submissions) + _PROGRAMS
         await until(lambda: len(self._run.submissions) >= count)
 
 
-def _settings(folder: Path) -> dict[str, str]:
+def _settings(store: Destination) -> dict[str, str]:
     # Some clients wait for awakeables, which can't be resolved while a node stops.
-    return {
-        "PERDURE_SNAPSHOTS__DESTINATION": f"file://{folder}/old",
-        "PERDURE_SHUTDOWN_TIMEOUT": "100ms",
-    }
+    return store.below("old").settings | {"PERDURE_SHUTDOWN_TIMEOUT": "100ms"}
 
 
-def test_single_node_with_encrypted_snapshots(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["directory", "azurite", "gcs-imitation"])
+def test_single_node_with_encrypted_snapshots(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     key_file = tmp_path / "snapshots.key"
     key_file.touch(0o600)
     key_file.write_text("A" * 43 + "=\n")
-    server = ServerProcess(tmp_path)
-    server.environment |= _settings(tmp_path)
-    server.environment["PERDURE_SNAPSHOTS__KEY_FILE"] = str(key_file)
-    options = RunOptions(seed=45, kills=0)
-    asyncio.run(
-        run_round(tmp_path, options, server, lambda run: Migration(run, [server], tmp_path))
-    )
-    assert list((tmp_path / "old").glob("p/*/packs/*")), "the final set was incremental"
-    assert b"fingerprint" not in (tmp_path / "split" / "cluster.json").read_bytes()
+    with running_store(kind, tmp_path / "store") as store:
+        server = ServerProcess(tmp_path)
+        server.environment |= _settings(store)
+        server.environment["PERDURE_SNAPSHOTS__KEY_FILE"] = str(key_file)
+        options = RunOptions(seed=45, kills=0)
+        asyncio.run(
+            run_round(
+                tmp_path, options, server, lambda run: Migration(run, [server], tmp_path, store)
+            )
+        )
+        client = open_client(store, monkeypatch)
+        is_incremental = any("/packs/" in item.key for item in client.list("old/p/"))
+        assert is_incremental, "the final set was incremental"
+        claim = client.get("split/cluster.json")
+        assert claim is not None and b"fingerprint" not in claim.content
 
 
 def test_cluster(tmp_path: Path) -> None:
-    cluster = ClusterServers(tmp_path, _settings(tmp_path))
+    store = Destination(tmp_path.as_uri())
+    cluster = ClusterServers(tmp_path, _settings(store))
     run = ClusterRun(tmp_path, RunOptions(seed=46, kills=0), cluster)
 
     async def migrate() -> None:
         await run.start()
-        await load(run, Migration(run, cluster.nodes, tmp_path))
+        await load(run, Migration(run, cluster.nodes, tmp_path, store))
         run.check(await run.read_cells())
         await run.attach_all()
         await run.resend_all()
