@@ -26,7 +26,10 @@ class Fate(Enum):
     ANSWER_LOST = auto()  # applied, but the connection is cut before the response
 
 
-_WEIGHTS = {Fate.ANSWERED: 85, Fate.SLOW_DOWN: 4, Fate.TOO_MANY_REQUESTS: 4, Fate.ANSWER_LOST: 7}
+# Fates are dealt from shuffled decks, so a test doesn't depend on luck to meet each of them.
+_DECK = Counter(
+    {Fate.ANSWERED: 21, Fate.SLOW_DOWN: 1, Fate.TOO_MANY_REQUESTS: 1, Fate.ANSWER_LOST: 2}
+)
 
 
 class CloudProxy(ThreadingHTTPServer):
@@ -39,6 +42,7 @@ class CloudProxy(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.store_address = urlsplit(store_url).netloc
         self._conditional_writes = Counter[Fate]()
+        self._decks: dict[bool, list[Fate]] = {False: [], True: []}
         self._random = random.Random(seed)
         self._lock = threading.Lock()
 
@@ -50,7 +54,11 @@ class CloudProxy(ThreadingHTTPServer):
         """Returns the next request's delay in seconds, and its fate."""
         with self._lock:
             delay = _DELAY_MEDIAN_SECONDS * self._random.lognormvariate(0, 1)
-            (fate,) = self._random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+            deck = self._decks[is_conditional_write]
+            if not deck:
+                deck.extend(_DECK.elements())
+                self._random.shuffle(deck)
+            fate = deck.pop()
             self._conditional_writes[fate] += is_conditional_write
         return min(delay, _DELAY_MAX_SECONDS), fate
 
