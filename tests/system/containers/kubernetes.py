@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from tests.support.polling import WaitTimeout, wait_for
 from tests.system.containers.engine import DOCKER
@@ -78,7 +79,7 @@ def start_kubernetes() -> None:
         "provisioner": "kubernetes.io/no-provisioner",
         "volumeBindingMode": "WaitForFirstConsumer",
     }
-    apply(storage, *(_volume(number) for number in range(30)))
+    apply(storage, *(_volume(number) for number in range(60)))
 
 
 def start_policies() -> None:
@@ -142,6 +143,21 @@ def cut_off(pod: str) -> None:
     (process,) = [task[1] for task in tasks if task[0] == container]
     rule = ("-i", "eth0", "-p", "tcp", "-m", "multiport", "--ports", _CLUSTER_PORTS, "-j", "DROP")
     run("nsenter", "--net", "--target", process, "iptables", "-A", "INPUT", *rule)
+
+
+def reserve_machine(pool: str) -> None:
+    """Labels and taints the machine, so that it accepts only new pods that tolerate this pool."""
+    kubectl("label", "node", _MACHINE, f"pool={pool}", "--overwrite")
+    kubectl("taint", "node", _MACHINE, f"pool={pool}:NoSchedule", "--overwrite")
+
+
+def share_with_pods(url: str) -> str:
+    """Returns the URL at which pods reach a server on the lab's loopback interface."""
+    address = urlsplit(url)
+    run("sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
+    rule = f"-d {_DNS} -p tcp --dport {address.port} -j DNAT --to-destination {address.netloc}"
+    run("iptables", "-t", "nat", "-I", "PREROUTING", *rule.split())
+    return f"http://{_DNS}:{address.port}"
 
 
 def _find_container(pod: str) -> str:
