@@ -2,7 +2,6 @@
 
 import random
 import threading
-import time
 from collections import Counter
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
@@ -41,6 +40,7 @@ class CloudProxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.store_address = urlsplit(store_url).netloc
+        self.stopped = threading.Event()
         self._conditional_writes = Counter[Fate]()
         self._decks: dict[bool, list[Fate]] = {False: [], True: []}
         self._random = random.Random(seed)
@@ -72,6 +72,7 @@ def cloud_proxy(store_url: str, seed: int) -> Generator[CloudProxy]:
         try:
             yield proxy
         finally:
+            proxy.stopped.set()
             proxy.shutdown()
             serving.join()
 
@@ -92,7 +93,8 @@ class _Handler(BaseHTTPRequestHandler):
             raise ConnectionAbortedError("the upload is incomplete")
         is_conditional = any(name in self.headers for name in _CONDITIONS)
         delay, fate = self.server.draw(self.command == "PUT" and is_conditional)
-        time.sleep(delay)
+        if self.server.stopped.wait(delay):
+            raise ConnectionAbortedError("the proxy stopped during the delay")
         match fate:
             case Fate.ANSWERED:
                 self._send(*self._forward(body))

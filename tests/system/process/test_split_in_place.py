@@ -16,6 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.storage.stores import running_store
 from tests.support.child_process import ROOT, clean_environment
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
@@ -115,10 +116,8 @@ def _run_node(
     key_file = folder / "snapshots.key"
     key_file.touch(0o600)
     key_file.write_text("A" * 43 + "=\n")
-    server.environment |= _QUICK_STOP | {
-        _DESTINATION: f"file://{folder}/snapshots",
-        "PERDURE_SNAPSHOTS__KEY_FILE": str(key_file),
-    }
+    server.environment |= _QUICK_STOP | {"PERDURE_SNAPSHOTS__KEY_FILE": str(key_file)}
+    server.environment.setdefault(_DESTINATION, f"file://{folder}/snapshots")
 
     def operate(run: CrashRun) -> SimpleNamespace:
         return SimpleNamespace(run=lambda: steps(Operator(run, [server])))
@@ -161,6 +160,26 @@ def test_single_node_that_dies_at_each_step_and_is_restored(tmp_path: Path) -> N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can share ports")
+@pytest.mark.parametrize("kind", ["azurite", "gcs-imitation"])
+def test_single_node_is_split_and_restored_through_a_cloud_store(kind: str, tmp_path: Path) -> None:
+    server = ServerProcess(tmp_path)
+
+    async def steps(operator: Operator) -> None:
+        await operator.wait_for_programs()
+        await operator.split(16)
+        await operator.retire_node()
+        operator.environment |= server.environment
+        where = ("--base-dir", str(server.base_dir), "--node-name", "n1")
+        await operator.run("snapshots", "restore", *where)
+        server.start()
+        await operator.run("cluster", "wait")
+        assert await operator.count_partitions() == 16
+
+    with running_store(kind, tmp_path / "store") as destination:
+        server.environment |= destination.settings
+        _run_node(tmp_path, server, steps)
+
+
 def test_machine_gets_more_engine_processes_and_then_more_partitions(tmp_path: Path) -> None:
     server = ServerProcess(tmp_path)
 
