@@ -191,6 +191,9 @@ def test_programs_run_in_nodes_and_in_separate_workers(helm: Path, tmp_path: Pat
         ({"persistence": {"size": "1Ti"}}, "persistence is not .*: use storage"),
         ({"storageClass": "fast"}, " storageClass is not .*: use storage.class"),
         ({"storage": {"storageClass": "fast"}}, "storage.storageClass is not .*storage.class"),
+        ({"settings": [{"name": "A", "value": "b"}]}, r"settings\[\] is not .*: use a map"),
+        ({"settings": {"A": {"valueFrom": {}}}}, "settings.A.valueFrom is not .*perdure-cred"),
+        ({"secrets": {"credentials": {"A": {"valueFrom": {}}}}}, "credentials.A.valueFrom is not"),
     ],
 )
 def test_mistaken_values_are_rejected(helm, tmp_path, values, message) -> None:

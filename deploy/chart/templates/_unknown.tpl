@@ -39,6 +39,16 @@ and `enabled` belong to a parent chart. There is no values.schema.json, because 
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* These maps become a ConfigMap and a Secret, which can't hold the forms of a container's `env`. */}}
+{{- range $path, $variables := dict "settings" .Values.settings "secrets.credentials" .Values.secrets.credentials }}
+{{- range $name, $value := $variables }}
+{{- if kindIs "slice" $variables }}
+{{- $_ := set $unknown (print $path "[]") "a map of names to values" }}
+{{- else if and (kindIs "map" $value) (hasKey $value "valueFrom") }}
+{{- $_ := set $unknown (print $path "." $name ".valueFrom") "a key of the Secret perdure-credentials" }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- toYaml $unknown }}
 {{- end }}
 
