@@ -41,8 +41,8 @@ _LISTING_CHUNK_OBJECTS = 1_000
 _BUSY = (408, 429)
 _NO_BUCKET = ("NoSuchBucket", "ContainerNotFound")
 _ADVICE = {
-    "gs": "Check the bucket's name, and the permissions of the workload's identity or of the key "
-    "file in GOOGLE_APPLICATION_CREDENTIALS",
+    "gs": "Check the bucket's name, and the permissions of the workload's identity, of the key "
+    "in GOOGLE_SERVICE_ACCOUNT_KEY, or of the key file in GOOGLE_APPLICATION_CREDENTIALS",
     "az": "Check the container's name, AZURE_STORAGE_ACCOUNT_NAME, and the permissions of the "
     "workload's identity or of AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN",
 }

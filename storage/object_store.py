@@ -186,8 +186,12 @@ class DirectoryStore:
         try:
             with os.scandir(self._root / folder) as scan:
                 entries = [each for each in scan if (folder + each.name).startswith(prefix)]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError:
             return
+        except NotADirectoryError:
+            if self._root.is_dir():
+                return  # the prefix leads through an object
+            raise
         for entry in entries:
             if entry.name.startswith(".") or entry.name == _LOST_AND_FOUND:
                 continue

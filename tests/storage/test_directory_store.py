@@ -80,6 +80,13 @@ def test_unreadable_directory_is_an_error(
         keys(store)
 
 
+def test_destination_that_is_a_file_is_an_error(tmp_path: Path) -> None:
+    DirectoryStore(tmp_path).put("a", b"")
+    assert keys(DirectoryStore(tmp_path), "a/") == []
+    with pytest.raises(ObjectStoreUnavailable, match=os.strerror(errno.ENOTDIR)):
+        keys(DirectoryStore(tmp_path / "a"), "sets/")
+
+
 @pytest.mark.parametrize(("folder", "prefix"), [("lost+found", ""), (".Trash", ""), ("q", "p")])
 def test_unrelated_directories_are_not_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str, prefix: str
