@@ -43,14 +43,16 @@ from perdure.storage.wal_format import (
     decode_frame_header,
     encode_file_header,
     encode_frame_header,
-    padding,
 )
 from perdure.storage.wal_index import FoundRecords, FrameIndex, RecordSearch
 
 FOLDER = "wal"
 RESERVE = f"{FOLDER}/reserve"
 _SPARE_PREFIX = "spare-"
-_SPARES_MAX = 1
+# A spare is zero-filled as soon as there is none, which is before the previous file is free. With
+# room for only one spare, that file would always be deleted instead of reused.
+_SPARES_MAX = 2
+_PAGE_BYTES = 4096
 # An index file holds the log file's sequence number and a list of (partition, segment, end).
 _Index = tuple[int, list[tuple[int, int, int]]]
 _CHANGED = "a frame has changed since it was written"
@@ -156,6 +158,7 @@ class Wal:
         self._entropy = entropy
         self._files = files
         self._tail = tail
+        # Names and sizes, oldest first. A spare that was never taken would keep its old records.
         self._spares: list[tuple[str, int]] = []
         # True after an overwrite has failed for lack of space, on a copy-on-write file system.
         self._lacks_blocks = False
@@ -211,7 +214,10 @@ class Wal:
             frame_seq += 1
             parts.append(header)
             parts.extend(frame.body)
-        parts.append(padding(size))
+        end = tail.position + size + -size % SECTOR_BYTES
+        # Fill the last page, or the kernel has to read it from disk first unless it is cached.
+        page_end = min(end + -end % _PAGE_BYTES, file.size)
+        parts.append(bytes(page_end - tail.position - size))
         failpoint("wal.before_write")
         try:
             file.file.write(parts, tail.position)
@@ -231,7 +237,7 @@ class Wal:
         self._frames += len(frames)
         self._bytes += size
         self._tail = WalTail(
-            position=tail.position + size + len(parts[-1]),
+            position=end,
             frame_seq=frame_seq,
             prev_crc=prev_crc,
             group_id=(tail.group_id + 1) & 0xFFFF_FFFF,
@@ -337,7 +343,7 @@ class Wal:
             if self._lacks_blocks and not self._has_capacity(0):
                 raise self._disk_full_error()
             self._lacks_blocks = False
-            if len(self._spares) < _SPARES_MAX:
+            if not self._spares:
                 try:
                     name, file = self._create_spare()
                 except DiskFullError:
@@ -353,11 +359,13 @@ class Wal:
                     log.debug("wal.reserve.skipped")  # other files have taken the space
 
     def release_space(self) -> None:
-        """Frees disk space by deleting the reserve file and one full-size spare file, if any."""
+        """Frees disk space by deleting the reserve file and any full-size spare files."""
         with self._files_lock:
             self._release_reserve()
-            if self._spares and self._spares[-1][1] > self._sizes.small_file:
-                self._disk.remove(self._spares.pop()[0])
+            for name, size in list(self._spares):
+                if size > self._sizes.small_file:
+                    self._disk.remove(name)
+                    self._spares.remove((name, size))
 
     def shorten_last_file(self) -> None:
         """Frees disk space by truncating most of the preallocated, unused end of the last file.
@@ -418,10 +426,10 @@ class Wal:
     def _roll(self, size_min: int) -> WalFile:
         with self._files_lock:
             old, self._waiting_bytes = self._files[-1], size_min
-            if self._spares and self._spares[-1][1] < size_min:
-                self._disk.remove(self._spares.pop()[0])
+            while self._spares and self._spares[0][1] < size_min:
+                self._disk.remove(self._spares.pop(0)[0])
             if self._spares:
-                name, size = self._spares.pop()
+                name, size = self._spares.pop(0)
                 handle = self._disk.open(name)
             else:
                 name, handle = self._create_spare()
@@ -432,7 +440,7 @@ class Wal:
             except DiskFullError:
                 self._lacks_blocks = True
                 handle.close()
-                self._spares.append((name, size))
+                self._spares.insert(0, (name, size))
                 raise
             self._waiting_bytes = 0
             self._files.append(file)
@@ -503,8 +511,9 @@ class Wal:
         if self._disk.exists(index_name(file.seq)):
             self._disk.remove(index_name(file.seq))
         is_reusable = file.size == self._sizes.file and file.seq > self._discarded_seq
-        if is_reusable and len(self._spares) < _SPARES_MAX:
-            spare = f"{FOLDER}/{_SPARE_PREFIX}{self._entropy.bits(64):016x}"
+        # A second spare only saves writes, so it must not take space that new work needs.
+        if is_reusable and len(self._spares) < (_SPARES_MAX if self._has_capacity(0) else 1):
+            spare = f"{FOLDER}/{_SPARE_PREFIX}{file.seq:016d}"  # keeps the order across restarts
             self._disk.rename(file_name(file.seq), spare)
             self._spares.append((spare, file.size))
         else:

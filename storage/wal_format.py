@@ -320,8 +320,3 @@ def decode_record(buffer: bytes, offset: int) -> tuple[Record, int]:
         payload,
     )
     return record, end
-
-
-def padding(size: int) -> bytes:
-    """Returns the zeros that pad ``size`` bytes to a sector boundary."""
-    return bytes(-size % SECTOR_BYTES)

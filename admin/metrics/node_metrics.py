@@ -143,7 +143,7 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     gauge(
         "perdure_wal_spare_files",
-        "Empty write-ahead log files that are ready for use.",
+        "Spare write-ahead log files that are ready for use.",
         lambda n: n.runtime.wal.spares,
     ),
     gauge(

@@ -145,7 +145,6 @@ def test_each_removal_is_synced_before_the_next() -> None:
     disk.sync_folder = lambda _: counts.append(len(_names(disk, ".log")))
     wal.recycle(lambda segment, end: True)
     assert counts == [3, 2, 1]
-    assert len(_spares(disk)) == 1
 
 
 def test_reused_file_gets_a_new_nonce() -> None:
@@ -171,14 +170,14 @@ def test_small_file_is_not_reused() -> None:
     assert not wal.has_spare
 
 
-def test_restart_retains_indexes_and_one_complete_spare() -> None:
+def test_restart_retains_indexes_and_two_complete_spares() -> None:
     disk = new_disk()
     _roll(open_log(disk).wal)
-    for name, size in (("a", 2048), ("b", 4096), ("c", 4096)):
+    for name, size in (("a", 2048), ("b", 4096), ("c", 4096), ("d", 4096)):
         disk.overwrite(f"wal/spare-{name}", bytes(size))
     free_space_for_start(disk)
     open_log(disk)
-    assert _spares(disk) == ["spare-b"]
+    assert _spares(disk) == ["spare-b", "spare-c"]
     assert disk.exists(index_name(1))
 
 
@@ -217,6 +216,69 @@ def test_recycled_file_is_next_spare() -> None:
     _roll(wal, offset)
     assert _spares(disk) == []
     assert open_log(disk).bodies.count(b"x" * 400) == len(open_log(disk).bodies)
+
+
+def _roll_like_a_node(wal: Wal, offset: int) -> int:
+    """Starts a new file. As on a node, the next spare is due before the previous file is free."""
+    offset = _roll(wal, offset)
+    wal.ensure_spare()
+    write(wal, [checkpoint()])
+    wal.recycle(lambda segment, end: True)
+    return offset
+
+
+def test_running_log_stops_creating_files() -> None:
+    disk = new_disk()
+    wal = open_log(disk).wal
+    offset = _roll_like_a_node(wal, 0)
+    disk.create_zeroed = None
+    for _ in range(5):
+        offset = _roll_like_a_node(wal, offset)
+        assert len(_spares(disk)) == 2
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_no_spare_keeps_old_records_indefinitely(is_restarted: bool) -> None:
+    disk = new_disk()
+    wal, offset = open_log(disk).wal, 0
+    for number in range(12):
+        write(wal, [store(offset, b"purged in file %02d" % number)])
+        offset = _roll_like_a_node(wal, offset + 1)
+        content = b"".join(disk.read_file(f"wal/{name}") for name in _spares(disk))
+        assert all(b"file %02d" % earlier not in content for earlier in range(number - 1))
+        if is_restarted:
+            wal = open_log(disk, seed=number + 2).wal
+
+
+def test_nearly_full_disk_keeps_only_one_spare() -> None:
+    disk = new_disk()
+    wal = open_log(disk).wal
+    wal.ensure_spare()
+    _roll(wal)
+    wal.ensure_spare()
+    write(wal, [checkpoint()])
+    wal.keep_free_bytes = disk.free_bytes() + SIZES.file // 2
+    assert wal.recycle(lambda segment, end: True) == 1
+    assert len(_spares(disk)) == 1
+
+
+@pytest.mark.parametrize("size", [1, 3000, 4096, 9000])
+def test_write_fills_its_last_page(size: int) -> None:
+    disk = new_disk()
+    sizes = WalSizes(first_file=16384, file=16384, free_min=0, reserve=1024)
+    wal = open_log(disk, sizes).wal
+    disk.open(file_name(1)).write([b"\xff" * (16384 - SECTOR_BYTES)], SECTOR_BYTES)
+    write(wal, [store(0, b"x" * size)])
+    assert len(disk.read_file(file_name(1)).rstrip(b"\xff")) % 4096 == 0
+    write(wal, [store(1, b"y")])
+    assert [position % SECTOR_BYTES for _, position, _, _ in open_log(disk).frames] == [0, 0]
+    assert open_log(disk).bodies == [b"x" * size, b"y"]
+
+
+def test_padding_never_extends_a_file() -> None:
+    disk = new_disk()
+    write(open_log(disk, WalSizes(first_file=2048, file=4096)).wal, [store(0, b"x")])
+    assert len(disk.read_file(file_name(1))) == 2048
 
 
 def test_spare_file_survives_restart() -> None:
@@ -414,10 +476,10 @@ def test_log_is_full_only_when_its_last_file_is() -> None:
 def test_log_releases_the_space_that_it_holds_in_advance() -> None:
     disk = new_disk()
     wal = open_log(disk, _WITH_SMALL_FILES).wal
-    wal.ensure_spare()
+    _roll_like_a_node(wal, _roll_like_a_node(wal, 0))
     disk.capacity -= disk.free_bytes()
     wal.release_space()
-    assert disk.free_bytes() == 16384 + 1024
+    assert disk.free_bytes() == 2 * 16384 + 1024
 
 
 @pytest.mark.parametrize("has_spare", [True, False])

@@ -24,7 +24,6 @@ from perdure.storage.wal_format import (
     encode_file_header,
     encode_frame_header,
     encode_record,
-    padding,
 )
 
 GOLDEN = Path(__file__).parent / "golden" / "wal_format.txt"
@@ -173,10 +172,3 @@ def test_damaged_header_is_rejected() -> None:
         assert decode_frame_header(bytes(damaged)) is None
     assert decode_frame_header(header[:-1]) is None
     assert decode_file_header(sector[: used - 1]) is None
-
-
-@given(st.integers(0, 10_000))
-def test_padding_ends_at_next_sector(size: int) -> None:
-    padded = size + len(padding(size))
-    assert padded % SECTOR_BYTES == 0
-    assert 0 <= padded - size < SECTOR_BYTES
