@@ -110,8 +110,9 @@ class KeyValueStore(Protocol):
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         """Calls ``read`` on a key's value and returns the result, or None if the key is missing.
 
-        ``read`` receives a view instead of a copy, and must not use it after returning. Unlike
-        ``get``, this may see a commit that ``refresh`` hasn't made visible yet.
+        ``read`` receives a view, and must not use it after returning. That saves a copy unless the
+        value is compressed. Unlike ``get``, this may see a commit that ``refresh`` hasn't made
+        visible yet.
         """
         ...
 
@@ -123,7 +124,7 @@ class KeyValueStore(Protocol):
         ...
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
-        """Yields the keys in ``[lower, upper)``, in descending order.
+        """Yields the keys in ``[lower, upper)`` in descending order, skipping over large values.
 
         Calling ``refresh`` invalidates the iterator.
         """

@@ -13,7 +13,7 @@ from pathlib import Path
 import lmdb
 
 from perdure.core.child_process import arm_lifeline, start_child
-from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged, unpack
+from perdure.storage.blocks import BlockDamaged, is_block, unpack
 from perdure.storage.lmdb_lock import lock_file_in_memory
 
 _FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGSEGV)
@@ -62,7 +62,7 @@ def _visit_pages(env: lmdb.Environment) -> str | None:
             key, value = cursor.item()
             if key <= last:
                 return "its keys are out of order"
-            if value.startswith(BLOCK_MAGIC) and unpack(value)[0][-1] != key:
+            if is_block(value) and unpack(value)[0][-1] != key:
                 return "a block of rows is stored under the wrong key"
             count, last = count + 1, key
             cursor.delete()

@@ -70,7 +70,7 @@ class JournalTable:
         return restore_entry(invocation, entry, self._chunks.get)
 
     def peek_input(self, invocation: bytes, read: Callable[[memoryview], T]) -> T | None:
-        """Calls ``read`` with a zero-copy view of the invocation's input.
+        """Calls ``read`` with a view of the invocation's input.
 
         The view contains the payload of the first journal entry, and is valid only until ``read``
         returns. Returns the result of ``read``, or None if there is no journal.

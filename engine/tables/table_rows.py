@@ -288,7 +288,7 @@ class Groups(Generic[V]):
         return None if raw is None else self._decode(raw)
 
     def peek(self, group: bytes, suffix: bytes, read: Callable[[V | memoryview], T]) -> T | None:
-        """Returns ``read(row)`` without copying the row, or None if the row doesn't exist.
+        """Returns ``read(row)`` without decoding the row, or None if the row doesn't exist.
 
         A row from a memtable is passed as an object. A row from LMDB is passed as a view of the
         encoded bytes, which is valid only until ``read`` returns.
@@ -324,7 +324,7 @@ class Groups(Generic[V]):
         active.bytes += ROW_OVERHEAD_BYTES
 
     def is_empty(self, group: bytes) -> bool:
-        """Returns whether the group has no rows. Reads only as many rows as necessary."""
+        """Returns whether the group has no rows. Reads only as many keys as necessary."""
         known: set[bytes] = set()
         for memtable in (self._store.active, self._store.frozen):
             if memtable is not None and (rows := memtable.groups[self._table].get(group)):
@@ -336,8 +336,8 @@ class Groups(Generic[V]):
                 known.update(rows.rows)
         prefix = self._prefix + self._encode_key(group)
         size = len(prefix)
-        stored = self._store.kv_store.scan(prefix, after_prefix(prefix))
-        return all(raw_key[size:] in known for raw_key, _ in stored)
+        stored = self._store.kv_store.keys_back(prefix, after_prefix(prefix))
+        return all(raw_key[size:] in known for raw_key in stored)
 
     def scan(self, group: bytes) -> list[tuple[bytes, V]]:
         """Returns all rows in the group, sorted by suffix."""

@@ -152,7 +152,7 @@ async def _read_local(
             continue
         previews[format_invocation_id(id)] = preview
         if preview.size > INSPECTION_BYTES_PER_ITERATION:
-            await asyncio.sleep(0)  # LMDB's binding touches every page of a value
+            await asyncio.sleep(0)  # the whole input was read, to verify its checksum
     return previews
 
 
