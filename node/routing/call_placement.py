@@ -12,6 +12,7 @@ A call with an idempotency key is placed by that key alone. Clients that generat
 advised which buckets to use, following the same policy. See ``proto/automatic_keys.py``.
 """
 
+from array import array
 from collections import deque
 from collections.abc import Callable
 
@@ -30,6 +31,9 @@ _SHARES = 16
 _LESS, _MORE = 4, 1
 # A group of consecutive calls fills at most this fraction (1/n) of a partition's slots.
 _SLOT_SHARE = 16
+
+# A service's buckets, by partition. Lists of integers would add about 11 kB per service.
+_Buckets = dict[PartitionId, "array[int]"]
 
 
 class CallPlacement:
@@ -53,7 +57,7 @@ class CallPlacement:
         self._partition: PartitionId | None = None  # of the group; None if this node leads nothing
         self._draw = 0  # selects the group's bucket
         self._cursor = 0  # the partition at which the next search begins
-        self._buckets: dict[str, dict[PartitionId, list[int]]] = {}  # by service
+        self._buckets: dict[str, _Buckets] = {}  # by service
         self._advice: dict[str, bytes] = {}  # by service, until the next measurement
         self._placed = _SHARES
         self._measured = 0.0, 0.0
@@ -126,7 +130,7 @@ class CallPlacement:
             advice = self._advice[service] = encode_buckets(preferred)
         return advice
 
-    def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
+    def _find_next(self, buckets: _Buckets) -> PartitionId | None:
         """Picks the next partition that this node leads, in round-robin order.
 
         Only partitions in ``buckets`` are considered. Returns None if this node leads none of them.
@@ -138,9 +142,9 @@ class CallPlacement:
                 return partition
         return None
 
-    def _list_buckets(self, service: str) -> dict[PartitionId, list[int]]:
+    def _list_buckets(self, service: str) -> _Buckets:
         buckets = self._buckets[service] = {}
         for bucket in range(SERVICE_BUCKETS):
             partition = partition_of(service_bucket_partition_key(service, bucket), self._count)
-            buckets.setdefault(partition, []).append(bucket)
+            buckets.setdefault(partition, array("H")).append(bucket)
         return buckets
