@@ -11,7 +11,7 @@ import os
 import stat
 import struct
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -25,6 +25,8 @@ _GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x8008_6601, 0x4008_6602, 0x0080_000
 _IOV_MAX = 1024
 _ZEROS = bytes(1024 * 1024)
 _UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
+_NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
+_NO_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE})
 
 
 class DiskFullError(OSError):
@@ -180,10 +182,16 @@ class OsFile:
 
 
 class OsDisk:
-    """A ``Disk`` backed by a real directory."""
+    """A ``Disk`` backed by a real directory.
 
-    def __init__(self, root: Path) -> None:
+    If ``replace`` or ``sync_folder`` fails, ``on_failure`` is called on the same thread before the
+    error is raised, so that the process can stop however the caller handles it. It isn't called if
+    the operation can be retried once there is free space or a free file descriptor.
+    """
+
+    def __init__(self, root: Path, on_failure: Callable[[OSError], None] = lambda _: None) -> None:
         self.root = root
+        self._on_failure = on_failure
 
     def make_folder(self, name: str) -> None:
         make_durable_folder(self.root / name)
@@ -240,12 +248,19 @@ class OsDisk:
                 file.sync_data()
             finally:
                 file.close()
+            temporary.rename(path)
         except OSError as error:
-            temporary.unlink(missing_ok=True)
+            with suppress(OSError):  # the first error is the one to report
+                temporary.unlink()
             _raise_if_full(error, path)
+            self._report(error, path)
             raise
-        temporary.rename(path)
-        sync_path(path.parent)
+        try:
+            sync_path(path.parent)
+        except OSError as error:
+            # Even a lack of space is a failure now, because the old content is gone.
+            self._report(error, path)
+            raise
 
     def read_file(self, name: str) -> bytes:
         return (self.root / name).read_bytes()
@@ -257,11 +272,21 @@ class OsDisk:
         (self.root / name).unlink()
 
     def sync_folder(self, name: str) -> None:
-        sync_path(self.root / name)
+        try:
+            sync_path(self.root / name)
+        except OSError as error:
+            if is_disk_failure(error):
+                self._report(error, self.root / name)
+            raise
 
     def free_bytes(self) -> int:
         status = os.statvfs(self.root)
         return status.f_bavail * status.f_frsize
+
+    def _report(self, error: OSError, path: Path) -> None:
+        if error.errno not in _NO_DESCRIPTORS:
+            error.filename = error.filename or str(path)  # writes and syncs don't name their file
+            self._on_failure(error)
 
 
 class FolderLock:
@@ -291,6 +316,11 @@ class FolderLock:
 
     def release(self) -> None:
         os.close(self._fd)
+
+
+def is_disk_failure(error: OSError) -> bool:
+    """Returns False if a write failed only for lack of disk space or file descriptors."""
+    return error.errno not in _NO_SPACE | _NO_DESCRIPTORS
 
 
 def make_durable_folder(path: Path) -> None:
@@ -349,8 +379,8 @@ def make_private(folder: Path) -> None:
 
 
 def _raise_if_full(error: OSError, path: Path) -> None:
-    if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        raise DiskFullError(error.errno, "no space", str(path)) from error
+    if error.errno in _NO_SPACE:
+        raise DiskFullError(error.errno, error.strerror, str(path)) from error
 
 
 def sync_path(path: Path) -> None:

@@ -205,6 +205,39 @@ def test_power_loss_keeps_any_unsynced_sectors() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("step", "code", "is_reported", "content"),
+    [
+        ("pwritev", errno.EIO, True, b"old"),
+        ("pwritev", errno.ENOSPC, False, b"old"),
+        ("open", errno.EROFS, True, b"old"),
+        ("open", errno.EMFILE, False, b"old"),
+        ("rename", errno.EIO, True, b"old"),
+        ("rename", errno.ENOSPC, False, b"old"),
+        ("rename", errno.EDQUOT, False, b"old"),
+        ("sync_path", errno.EIO, True, b"new"),
+        ("sync_path", errno.ENOSPC, True, b"new"),
+    ],
+)
+def test_failed_replace_is_reported_unless_it_can_be_retried(
+    tmp_path, monkeypatch, step, code, is_reported, content
+):
+    def fail(*_):
+        raise OSError(code, os.strerror(code))
+
+    failures = []
+    disk = OsDisk(tmp_path, failures.append)
+    disk.replace("file", b"old")
+    targets = {"rename": "pathlib.Path.rename", "sync_path": "perdure.storage.disk.sync_path"}
+    with monkeypatch.context() as patched:
+        patched.setattr(targets.get(step, f"os.{step}"), fail)
+        with pytest.raises(OSError, match=os.strerror(code)) as raised:
+            disk.replace("file", b"new")
+    assert [each.filename for each in failures] == [str(tmp_path / "file")] * is_reported
+    assert isinstance(raised.value, DiskFullError) == (not is_reported and code != errno.EMFILE)
+    assert (disk.list_folder(""), disk.read_file("file")) == (["file"], content)
+
+
 def test_power_loss_keeps_synced_sectors() -> None:
     def write(disk: SimDisk) -> None:
         file = disk.open("file")
