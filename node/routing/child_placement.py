@@ -7,7 +7,8 @@ the slots are in use. Further calls are spread across all partitions, nodes and 
 A call with a derived ID can't be placed by load: see ``node/registry/child_identity.py``.
 """
 
-from collections.abc import Callable
+from array import array
+from collections.abc import Callable, Sequence
 
 from perdure.core.hashing import SERVICE_BUCKETS, service_bucket_partition_key
 from perdure.core.ids import PartitionId, partition_of
@@ -35,7 +36,7 @@ class ChildPlacement:
         self._load = load
         self._begun = 0
         self._placed = 0  # calls placed here since an invocation last started
-        self._keys = dict[str, tuple[int, ...]]()
+        self._keys = dict[str, Sequence[int]]()
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
         """Returns the partition key for a new call, preferring the caller's partition.
@@ -59,13 +60,14 @@ class ChildPlacement:
         keys = self._own_keys(service)
         return keys[bucket % len(keys)] if keys else service_bucket_partition_key(service, bucket)
 
-    def _own_keys(self, service: str) -> tuple[int, ...]:
+    def _own_keys(self, service: str) -> Sequence[int]:
         """Returns the partition keys that route calls for ``service`` to this partition."""
         own_keys = self._keys.get(service)
         if own_keys is None:
             keys = (service_bucket_partition_key(service, n) for n in range(SERVICE_BUCKETS))
-            own_keys = tuple(
-                key for key in keys if partition_of(key, self._count) == self._partition
+            # An array takes a fifth of the memory of a tuple of such large integers.
+            own_keys = array(
+                "Q", (key for key in keys if partition_of(key, self._count) == self._partition)
             )
             self._keys[service] = own_keys
         return own_keys
