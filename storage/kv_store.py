@@ -123,6 +123,10 @@ class KeyValueStore(Protocol):
         """
         ...
 
+    def first_key(self, lower: bytes, upper: bytes) -> bytes | None:
+        """Returns the first key in ``[lower, upper)``, if any, skipping over a large value."""
+        ...
+
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
         """Yields the keys in ``[lower, upper)`` in descending order, skipping over large values.
 
@@ -245,6 +249,12 @@ class LmdbStore:
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
         try:
             yield from self._reader.scan(lower, upper)
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
+
+    def first_key(self, lower: bytes, upper: bytes) -> bytes | None:
+        try:
+            return self._reader.first_key(lower, upper)
         except _DAMAGE as error:
             raise self._report_damage(error) from error
 

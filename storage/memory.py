@@ -158,6 +158,9 @@ class MemoryStore:
                 return
             yield key, values[key]
 
+    def first_key(self, lower: bytes, upper: bytes) -> bytes | None:
+        return next((key for key, _ in self.scan(lower, upper)), None)
+
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
         keys = self._visible.keys
         return reversed(keys[bisect_left(keys, lower) : bisect_left(keys, upper)])

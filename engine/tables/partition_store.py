@@ -261,8 +261,8 @@ class PartitionStore(Layers):
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
         """Like ``_next_of``, but searches a single table."""
         prefix = bytes([table])
-        stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
-        keys = [stored[0][1:]] if stored is not None else []
+        stored = self.kv_store.first_key(prefix + lower, prefix + upper)
+        keys = [stored[1:]] if stored is not None else []
         for memtable in (self.active, self.frozen):
             key = memtable.next_key(table, lower, table in _GROUPED) if memtable else None
             if key is not None and key < upper:
