@@ -211,7 +211,8 @@ class OsDisk:
         try:
             for offset in range(0, size, len(_ZEROS)):
                 file.write([_ZEROS[: min(len(_ZEROS), size - offset)]], offset)
-            file.sync_data()
+                # Otherwise, the whole file would queue on the disk ahead of the log's next sync.
+                file.sync_data()
             sync_path(path.parent)
         except OSError as error:
             file.close()

@@ -290,3 +290,12 @@ def test_file_handle_is_invalid_after_power_loss() -> None:
     disk.power_loss_at = disk.steps + 1
     with pytest.raises(PowerLoss):
         disk.replace("file", b"y")
+
+
+def test_zero_fill_syncs_each_mebibyte(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = []
+    monkeypatch.setattr(
+        "perdure.storage.disk.OsFile.sync_data", lambda file: sizes.append(file.size())
+    )
+    OsDisk(tmp_path).create_zeroed("file", (2 << 20) + 512).close()
+    assert sizes == [1 << 20, 2 << 20, (2 << 20) + 512]
