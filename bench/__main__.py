@@ -5,6 +5,7 @@ the machine's speed changes between runs.
 """
 
 import argparse
+import json
 import os
 import platform
 import signal
@@ -23,10 +24,14 @@ from bench.results import Results
 from bench.rounds import Rounds, say
 from bench.sizes import FULL, QUICK, Sizes
 from bench.systems import SYSTEMS
+from bench.systems.restate_sdk import Reference, reference_version
+from bench.volume.device import check_available
 from bench.workloads import WORKLOADS
 
 RESULTS = ROOT / "bench" / "results"
-_GIVEN = "BENCH_PROVIDED"
+_VOLUME = "volume"
+_OUTSIDE = "outside.json"
+"""In the work folder: the fields of ``Results`` that are known before the sandbox is entered."""
 
 
 def main() -> int:
@@ -39,8 +44,11 @@ def main() -> int:
     if sandbox.is_inside():
         return _inside(options, Path(sandbox.work_folder()))
     missing = _install(_systems(options))
-    os.environ[_GIVEN] = "\n".join(f"{name}\t{why}" for name, why in missing.items())
+    failures = list[str]()
+    volume = _measure_volume(options, missing, failures) if _VOLUME in options.only else ""
     with tempfile.TemporaryDirectory(prefix="bench-") as work:
+        outside = {"missing": missing, "failures": failures, "volume": volume}
+        Path(work, _OUTSIDE).write_text(json.dumps(outside))
         if sandbox.can_isolate():
             return sandbox.enter(sys.argv[1:], work)
         say("runs in the machine's network and process namespaces: only root can create others")
@@ -58,7 +66,7 @@ def _parse() -> argparse.Namespace:
         "--full", action="store_true", help="as many runs of sleep and kill as of the rest"
     )
     parser.add_argument("--million", action="store_true", help="grow to a million invocations")
-    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--only", nargs="+", choices=[*WORKLOADS, _VOLUME])
     parser.add_argument("--systems", nargs="+", choices=list(SYSTEMS))
     parser.add_argument("--runs", type=int, help="number of runs")
     parser.add_argument(
@@ -67,10 +75,15 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--profile", action="store_true", help="print perdure's five most expensive functions"
     )
-    return parser.parse_args()
+    options = parser.parse_args()
+    # The volume has its own set of systems, so choosing systems leaves it out.
+    options.only = options.only or [*WORKLOADS, *([] if options.systems else [_VOLUME])]
+    return options
 
 
 def _systems(options: argparse.Namespace) -> list[str]:
+    if options.only == [_VOLUME]:
+        return ["reference"]
     usual = ["perdure", "reference"] if options.quick else list(SYSTEMS)
     return options.systems or usual
 
@@ -87,6 +100,30 @@ def _install(names: list[str]) -> dict[str, str]:
     return missing
 
 
+def _measure_volume(
+    options: argparse.Namespace, missing: dict[str, str], failures: list[str]
+) -> str:
+    """Returns the report of ``bench.volume``, which has its own sandbox, or records why not."""
+    try:
+        check_available()
+        Reference.install()
+    except SystemUnavailable as reason:
+        missing["The cloud volume"] = str(reason)
+        say(f"SKIPPED the cloud volume: {reason}")
+        return ""
+    command = [sys.executable, "-m", "bench.volume"]
+    command += ["--quick", "servers"] if options.quick else []
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
+        try:
+            text = child.communicate()[0]
+        except SystemExit:  # Unlike Ctrl-C, SIGTERM reaches only this process.
+            child.terminate()
+            raise
+    if child.returncode:
+        failures.append(f"the cloud volume: exit code {child.returncode}")
+    return text
+
+
 def _sizes(options: argparse.Namespace) -> Sizes:
     sizes = QUICK if options.quick else FULL
     if options.full:
@@ -99,12 +136,9 @@ def _sizes(options: argparse.Namespace) -> Sizes:
 
 
 def _inside(options: argparse.Namespace, work: Path) -> int:
-    missing: dict[str, str] = {}
-    for line in os.environ.get(_GIVEN, "").splitlines():
-        name, why = line.split("\t", 1)
-        missing[name] = why
-    systems = [name for name in _systems(options) if name not in missing]
-    results = Results(_about(), _sizes(options), systems, missing=missing)
+    outside = json.loads((work / _OUTSIDE).read_text())
+    systems = [name for name in _systems(options) if name not in outside["missing"]]
+    results = Results(_about(systems), _sizes(options), systems, **outside)
     folder = report.PUBLISHED if options.publish else RESULTS / time.strftime("%Y-%m-%dT%H-%M-%S")
     rounds = Rounds(results, options.only, work, lambda: report.write(results, folder))
     started = time.perf_counter()
@@ -123,11 +157,13 @@ def _inside(options: argparse.Namespace, work: Path) -> int:
     return 1 if results.failures else 0
 
 
-def _about() -> dict[str, str]:
+def _about(systems: list[str]) -> dict[str, str]:
     described = ["git", "describe", "--always", "--dirty"]
     commit = subprocess.run(described, cwd=ROOT, capture_output=True, text=True).stdout.strip()
+    has_reference = any(issubclass(SYSTEMS[name], Reference) for name in systems)
     return {
         "perdure": f"{perdure.__version__} ({commit or 'no commit'})",
+        **({"Restate's server": reference_version()} if has_reference else {}),
         "machine": f"{platform.platform()}, {os.cpu_count()} cores",
         "python": platform.python_version(),
         "date": time.strftime("%Y-%m-%d %H:%M"),

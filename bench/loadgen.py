@@ -5,6 +5,8 @@ number of requests, its time, or its deadline, whichever comes first.
 """
 
 import asyncio
+import os
+import random
 import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -28,7 +30,7 @@ T = TypeVar("T")
 
 class Load(NamedTuple):
     """The requests of a load. ``{n}`` in ``path``, ``body`` and ``idempotency_key`` becomes the
-    request's number."""
+    request's number. ``{random}`` in ``path`` and ``idempotency_key`` becomes a random key."""
 
     port: int
     path: str
@@ -46,6 +48,8 @@ class Load(NamedTuple):
     pause_s: float = 0.0  # of each client after a response
     first: int = 0  # number of the first request
     host: str = "127.0.0.1"
+    content_type: str = "application/json"
+    arrivals_per_s: float = 0.0  # requests begin at random times, not after responses; 0: off
 
 
 class Outcome(NamedTuple):
@@ -98,7 +102,7 @@ class _Call:
 
 
 class _Driver:
-    """Keeps ``concurrency`` requests open until the load ends."""
+    """Keeps ``concurrency`` requests open, or begins them at a mean rate, until the load ends."""
 
     def __init__(self, load: Load) -> None:
         self.load = load
@@ -120,8 +124,11 @@ class _Driver:
 
     async def run(self) -> Outcome:
         cpu_before = process_time()
-        for number in range(min(self.load.concurrency, self.load.requests)):
-            self.begin(self.clients[number % len(self.clients)])
+        if self.load.arrivals_per_s:
+            await self.begin_at_random_times()
+        else:
+            for number in range(min(self.load.concurrency, self.load.requests)):
+                self.begin(self.clients[number % len(self.clients)])
         try:
             await asyncio.wait_for(self.is_done.wait(), self.load.deadline_s)
         except TimeoutError:
@@ -135,21 +142,29 @@ class _Driver:
         succeeded = sum(count for status, count in statuses.items() if 200 <= status < 300)
         return Outcome(seconds, latencies, ended - succeeded, statuses, process_time() - cpu_before)
 
+    async def begin_at_random_times(self) -> None:
+        # Systems that are compared get the same arrivals, but loads with other paths don't.
+        dice, due = random.Random(self.load.path), perf_counter()
+        for number in range(self.load.requests):
+            due += dice.expovariate(self.load.arrivals_per_s)
+            await asyncio.sleep(due - perf_counter())
+            self.begin(self.clients[number % len(self.clients)])
+
     def begin(self, client: HttpClient) -> None:
         load = self.load
         number = str(load.first + (self.begun % load.keys if load.keys else self.begun))
         self.begun += 1
         call = _Call(self, client)
-        headers = [(b"content-type", b"application/json")]
+        headers = [(b"content-type", load.content_type.encode())]
         if load.idempotency_key:
-            key = load.idempotency_key.replace("{n}", number)
+            key = _fill_in(load.idempotency_key, number)
             headers.append((b"idempotency-key", key.encode()))
         if load.api_key:
             headers.append((b"authorization", f"Bearer {load.api_key}".encode()))
         body = number.encode().join(self.body_parts)
         if load.http_version == "HTTP/1.1":  # otherwise, the body would be chunked
             headers.append((b"content-length", b"%d" % len(body)))
-        path = load.path.replace("{n}", number)
+        path = _fill_in(load.path, number)
         call.stream = client.open(self.origin, "POST", path, headers, call)
         call.stream.write(body)
         call.stream.end()
@@ -160,7 +175,10 @@ class _Driver:
         self.ended += 1
         self.latencies.append(perf_counter() - call.started)
         self.statuses[call.status] = self.statuses.get(call.status, 0) + 1
-        if self.load.pause_s:
+        if self.load.arrivals_per_s:
+            if self.ended == self.load.requests:
+                self.is_done.set()
+        elif self.load.pause_s:
             self.loop.call_later(self.load.pause_s, self.go_on, call.client)
         else:
             self.go_on(call.client)
@@ -173,6 +191,11 @@ class _Driver:
             self.begin(client)
         elif self.ended == self.begun:
             self.is_done.set()
+
+
+def _fill_in(template: str, number: str) -> str:
+    text = template.replace("{n}", number)
+    return text.replace("{random}", os.urandom(16).hex()) if "{random}" in text else text
 
 
 def drive(load: Load) -> Outcome:

@@ -72,6 +72,7 @@ def write(results: Results, folder: Path) -> str:
         "systems": results.systems,
         "missing": results.missing,
         "failures": results.failures,
+        "volume": results.volume,
         "runs": results.runs,
         "latency_quantiles_ms": results.samples,
     }
@@ -113,6 +114,7 @@ def page(results: Results, charts: list[str]) -> str:
             *_floor_table(results, keys),
             *_added_latency(results),
             *_throughput_shares(results),
+            *(["## On a modelled cloud volume", "", results.volume] if results.volume else []),
         ]
     )
 

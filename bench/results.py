@@ -33,6 +33,8 @@ class Results:
     )
     missing: dict[str, str] = field(default_factory=dict[str, str])
     failures: list[str] = field(default_factory=list[str])
+    volume: str = ""
+    """The Markdown report of ``bench.volume``, if it ran."""
 
     def add(self, system: str, run: int, figures: Figures) -> None:
         rows = self.runs.setdefault(system, [])

@@ -30,6 +30,10 @@ def _same(number: int) -> int:
     return number
 
 
+async def _same_async(number: int) -> int:
+    return number
+
+
 def _same_text(text: str) -> str:
     return text
 
@@ -39,6 +43,14 @@ async def steps(ctx: restate.Context, count: int) -> int:
     """Runs ``count`` durable steps, one after the other."""
     for number in range(count):
         await ctx.run_typed("step", _same, number=number)
+    return count
+
+
+@bench.handler()
+async def async_steps(ctx: restate.Context, count: int) -> int:
+    """Like ``steps``, but the steps don't run in threads."""
+    for number in range(count):
+        await ctx.run_typed("step", _same_async, number=number)
     return count
 
 

@@ -262,6 +262,13 @@ def reference_binary() -> Path:
     return CACHE / "node_modules" / package / "bin" / "restate-server"
 
 
+def reference_version() -> str:
+    """Returns the version of Restate's server."""
+    env = {**os.environ, "RESTATE_DISABLE_TELEMETRY": "true"}
+    output = subprocess.check_output([reference_binary(), "--version"], env=env, text=True)
+    return output.split()[-1]
+
+
 def find_program(program: str) -> str:
     # Prefers Node.js of the Python environment: the TypeScript SDK needs a recent version.
     found = shutil.which(program, path=str(Path(sys.executable).parent)) or shutil.which(program)

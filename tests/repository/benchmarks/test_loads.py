@@ -79,3 +79,11 @@ def test_bare_engine_completes_concurrent_calls(tmp_path: Path) -> None:
     finally:
         engine.kill()
     assert outcome.statuses == {200: 200}
+
+
+def test_random_arrivals_send_every_request_with_its_own_random_key(server: PerdureUp) -> None:
+    load = loadgen.Load(server.port, "/Counter/paced/add", b"1", 20, 1, "HTTP/1.1")
+    outcome = loadgen.drive(load._replace(arrivals_per_s=1_000, idempotency_key="{random}"))
+    assert (outcome.answered, outcome.failures) == (20, 0)
+    with SyncClient(f"http://127.0.0.1:{server.port}") as client:
+        assert client.request("POST", "/Counter/paced/add", b"0", JSON) == b"20"
