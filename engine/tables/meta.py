@@ -14,7 +14,10 @@ newer apply version instead of applying records differently.
 """
 
 META_KEY = b"\0meta"
-"""The only row of table 0."""
+"""The only row of table 0 in complete tables."""
+
+PARTIAL_KEY = b"\0partial"
+"""The row that stands in for the metadata row while tables are being copied from elsewhere."""
 
 _FIRST_KEY, _AFTER_KEYS = b"", b"\xff"  # keys begin with the number of their table
 
@@ -61,12 +64,22 @@ def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:
         ) from error
 
 
-def drop_partial(env: KeyValueStore) -> None:
+def drop_partial(env: KeyValueStore, partition: int) -> None:
     """Deletes incomplete tables left by an interrupted copy.
 
-    Such tables contain data but no metadata row. If they were kept, they would be mistaken for
-    empty tables, and the whole log would be replayed on top of them.
+    Tables without a metadata row would be mistaken for empty ones, and the whole log would be
+    replayed on top of them. They are deleted only if a copy has marked them as its own, because
+    damage can also hide that row.
+
+    Raises:
+        StoreUnreadable: The tables have rows, but neither a metadata row nor that mark.
     """
-    if env.get(META_KEY) is None and next(env.scan(_FIRST_KEY, _AFTER_KEYS), None) is not None:
-        env.commit([(_FIRST_KEY, _AFTER_KEYS)], [], [])
-        env.refresh()
+    if env.get(META_KEY) is not None or next(env.scan(_FIRST_KEY, _AFTER_KEYS), None) is None:
+        return
+    if env.get(PARTIAL_KEY) is None:
+        raise StoreUnreadable(
+            f"the tables of partition {partition} are damaged: their metadata row is missing",
+            is_damaged=True,
+        )
+    env.commit([(_FIRST_KEY, _AFTER_KEYS)], [], [])
+    env.refresh()

@@ -29,9 +29,10 @@ def check_tables(
     Raises:
         DataDirectoryTooNew, DataDirectoryTooOld: An incompatible release wrote the tables.
         DataDirectoryForeign: The tables belong to another partition or cluster.
+        StoreUnreadable: The tables are damaged. They are left as they are.
     """
     try:
-        drop_partial(env)
+        drop_partial(env, partition)
         meta = read_meta(env, fingerprint, partition)
         _check_compatible(meta, partition, fingerprint)
         check_known(partition, meta.apply_version, meta.apply_release, apply_version)

@@ -4,8 +4,9 @@ The source is a snapshot (``node/snapshots/snapshot_source.py``) or another node
 keeps running while it streams the rows of its last flush.
 
 The replica deletes its own rows first, and writes the applied LSN last. An interrupted copy
-therefore has no applied LSN, and can't be mistaken for a complete one. Such a copy is deleted at
-the next startup, or replaced before any record is applied.
+therefore has no applied LSN, and can't be mistaken for a complete one. It has a marker row instead,
+which distinguishes it from damaged tables. Such a copy is deleted at the next startup, or replaced
+before any record is applied.
 """
 
 import asyncio
@@ -26,7 +27,13 @@ from perdure.core.limits import TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import PACKED_ROWS
-from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
+from perdure.engine.tables.meta import (
+    META_KEY,
+    PARTIAL_KEY,
+    STORE_FORMAT_OLDEST,
+    STORE_FORMAT_VERSION,
+    Meta,
+)
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
@@ -332,12 +339,13 @@ async def replace_tables(
             meta = rows.pop(0)
             may_pack = _check_meta(store, meta, lsn_min, check).apply_version >= PACKED_ROWS
             store.reset()
-            await _commit(store.kv_store, storage, [(_FIRST, _BEYOND)], [])
+            marker = PARTIAL_KEY, b"1"
+            await _commit(store.kv_store, storage, [(_FIRST, _BEYOND)], [marker], may_pack)
             store.reload()
         await _commit(store.kv_store, storage, [], rows, may_pack)
     if meta is None:
         raise PartitionUnavailable(f"the source has no tables for partition {partition}")
-    await _commit(store.kv_store, storage, [], [meta], may_pack)
+    await _commit(store.kv_store, storage, [(PARTIAL_KEY, PARTIAL_KEY + b"\0")], [meta], may_pack)
     store.reload()
 
 

@@ -14,7 +14,7 @@ from tests.simulation.harness.environment.ports import SimExecutor, SimStore, Si
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler
-from perdure.core.errors import HistoryForsaken, PartitionUnavailable
+from perdure.core.errors import HistoryForsaken, PartitionUnavailable, StoreUnreadable
 from perdure.core.ids import PartitionId
 from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.commands.commands import RECORD_KIND_COMMAND, Announce, encode_command
@@ -264,18 +264,36 @@ def test_stalled_receiver_releases_source_snapshot() -> None:
     on_sim(check)
 
 
-def test_drop_partial_deletes_only_incomplete_tables() -> None:
-    async def check(_: FabricHarness) -> None:
+def test_interrupted_copy_is_deleted_at_startup() -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, other = await harness.pair()
+        TableServer([_processor(_GrowingStore(_tables()), ROWS)], other.fabric)
         tables = _tables()
-        env = SimStore(tables)
-        _processor(env, 5)
-        drop_partial(env)
+        store = _processor(SimStore(tables), 5).store
+        with pytest.raises(PartitionUnavailable, match="changed while"):
+            await copy_tables(store, _thread(), (one.fabric, _id(other)), 2)
+        assert tables.committed
+        drop_partial(SimStore(tables), 0)
+        assert not tables.committed
+
+    on_sim(check)
+
+
+def test_copied_tables_that_lose_their_metadata_row_are_kept() -> None:
+    async def check(harness: FabricHarness) -> None:
+        one, other = await harness.pair()
+        TableServer([_processor(SimStore(_tables()), 5)], other.fabric)
+        env = SimStore(tables := _tables())
+        await copy_tables(_processor(env, 3).store, _thread(), (one.fabric, _id(other)), 2)
+        drop_partial(env, 0)
         assert PartitionStore(env, FINGERPRINT, 0).applied_lsn == 2
         env.commit([], [META_KEY], [])
         env.refresh()
-        drop_partial(env)
-        assert not tables.committed
-        assert next(env.scan(b"", b"\xff"), None) is None
+        rows = dict(tables.committed)
+        with pytest.raises(StoreUnreadable, match="metadata row is missing") as raised:
+            drop_partial(env, 0)
+        assert raised.value.is_damaged
+        assert tables.committed == rows
 
     on_sim(check)
 
