@@ -3,7 +3,7 @@
 The process reads its settings as one line of JSON from standard input, and then serves its node's
 requests over standard input and output until the input is closed. It locks its folder, and connects
 to the other members over a separate fabric. On any failure it exits, and its supervisor restarts it
-from disk.
+from disk. If the disk itself has failed, the node stops instead.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from perdure.cluster.metadata.raft.member_api import RaftFrame
 from perdure.cluster.metadata.raft.member_pipe import Output, serve_node
 from perdure.cluster.metadata.raft.member_service import MemberService
 from perdure.cluster.metadata.raft.member_storage import count_start, read_identity
+from perdure.cluster.metadata.raft.member_supervisor import EXIT_DISK_FAILED
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.peer_transport import PeerGenerations, serve_peers
 from perdure.cluster.protocol.log_types import NodeId
@@ -38,7 +39,7 @@ from perdure.core.errors import DataDirectoryDamaged, DataDirectoryLocked, Perdu
 from perdure.core.output_queue import queue_stderr
 from perdure.core.task_supervisor import Supervisor
 from perdure.storage.data_directory import MEMBER_FOLDER
-from perdure.storage.disk import FolderLock, OsDisk
+from perdure.storage.disk import FolderLock, OsDisk, is_disk_failure
 
 log = structured_logging.logger("metadata")
 
@@ -104,7 +105,8 @@ async def run(
         PerdureError: The member can't start.
     """
     folder = Path(settings.folder)
-    disk = OsDisk(folder)
+    supervisor = Supervisor()
+    disk = OsDisk(folder, supervisor.fail)
     identity = read_identity(disk)
     if identity is None:
         raise DataDirectoryDamaged(f"{folder} has no storage for a metadata member: provision it")
@@ -114,7 +116,6 @@ async def run(
             f"{folder} is in use by process {lock.holder()}: stop that process first"
         )
     clock, entropy = SystemClock(), SystemEntropy()
-    supervisor = Supervisor()
     fabric = _fabric(settings, identity, count_start(disk), supervisor)
     member = RaftMember(
         identity,
@@ -153,7 +154,10 @@ async def run(
 
 
 def main() -> None:
-    """Runs the member. Exits with 0 after a clean stop, 1 on failure, or 2 if it can't start."""
+    """Runs the member. Exits with 0 after a clean stop, 1 on failure, or 2 if it can't start.
+
+    See ``EXIT_DISK_FAILED`` for the exit code after a disk failure.
+    """
     arm_lifeline()
     queue_stderr()
     with open(0, "rb", buffering=0, closefd=False) as node:  # A buffer could swallow requests.
@@ -181,6 +185,11 @@ async def _main(settings: MemberSettings) -> int:
     except PerdureError as error:
         log.error("metadata.member.refused", reason=error)
         return 2
+    except OSError as error:
+        log.error("metadata.member.failed", cause=error)
+        failure = error
+    if isinstance(failure, OSError) and failure.errno and is_disk_failure(failure):
+        return EXIT_DISK_FAILED + failure.errno
     return 0 if failure is None else 1
 
 

@@ -1,4 +1,4 @@
-"""Runs a node's metadata member as a child process, and restarts it whenever it exits.
+"""Runs a node's metadata member as a child process, and restarts it unless its disk has failed.
 
 A Raft leader has to send heartbeats every 50 ms. In a separate process, it can do so even while the
 node's event loop is busy, and its disk syncs don't delay the node. The process exits when its
@@ -7,6 +7,7 @@ standard input is closed, and is killed if the node dies.
 
 import asyncio
 import contextlib
+import os
 import socket
 import sys
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from perdure.cluster.metadata.raft.member_pipe import MemberPipe
 from perdure.core.child_process import Child, start_child
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.core.errors import DataDirectoryUnwritable
 from perdure.core.retry import RestartBackoff, with_jitter
 from perdure.core.structured_logging import logger
 
@@ -23,6 +25,8 @@ log = logger("metadata")
 # The bounds of the backoff between restarts.
 METADATA_RESTART_FIRST_MS = 100
 METADATA_RESTART_MAX_MS = 10_000
+# If its disk fails, the process exits with the sum of this and the system's error number.
+EXIT_DISK_FAILED = 100
 
 
 _STOP_S = 5.0
@@ -54,7 +58,11 @@ class MemberProcess:
         self.process_id: int | None = None
 
     async def run(self) -> None:
-        """Starts the process, and restarts it with exponential backoff until cancelled."""
+        """Starts the process, and restarts it with exponential backoff until cancelled.
+
+        Raises:
+            DataDirectoryUnwritable: The member's disk failed, so the node has to stop.
+        """
         backoff = RestartBackoff(METADATA_RESTART_FIRST_MS, METADATA_RESTART_MAX_MS)
         while True:
             started = self._clock.monotonic()
@@ -63,6 +71,12 @@ class MemberProcess:
                 code = await self._run_child()
             except OSError as failure:  # the system can't start a process now
                 code = str(failure)
+            if isinstance(code, int) and code > EXIT_DISK_FAILED:
+                raise DataDirectoryUnwritable(
+                    "the node stops because its metadata member can't write to the data directory "
+                    f"({os.strerror(code - EXIT_DISK_FAILED)}): check the disk and the directory's "
+                    "permissions, then restart the node"
+                )
             lifetime_s = self._clock.monotonic() - started
             delay_ms = with_jitter(backoff.next_delay_ms(lifetime_s), self._entropy)
             log.warning("metadata.process.ended", code=code, restart_ms=int(delay_ms))

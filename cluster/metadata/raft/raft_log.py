@@ -182,7 +182,8 @@ class DurableJournal:
         """
         if self._failure is not None:
             raise OSError(
-                f"the metadata member's log can't be trusted after a failed write: {self._failure}"
+                getattr(self._failure, "errno", None),
+                f"the metadata member's log can't be trusted after a failed write: {self._failure}",
             )
         if not self._staged:
             return

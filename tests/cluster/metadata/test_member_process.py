@@ -22,13 +22,13 @@ from perdure.cluster.metadata.raft.member_api import (
 )
 from perdure.cluster.metadata.raft.member_pipe import MemberPipe
 from perdure.cluster.metadata.raft.member_process import MemberSettings, encode_settings
-from perdure.cluster.metadata.raft.member_storage import draw_storages, provision
+from perdure.cluster.metadata.raft.member_storage import _STARTS, draw_storages, provision
 from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND, MemberProcess
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.errors import MetadataUnavailable
+from perdure.core.errors import DataDirectoryUnwritable, MetadataUnavailable
 from perdure.storage.disk import OsDisk
 
 pytestmark = pytest.mark.slow
@@ -251,6 +251,17 @@ def test_restart_delays_grow(
         assert loop.time() - began > 0.1 + 0.2 + 0.4
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(main())
+
+
+def test_member_that_cant_write_stops_its_node(tmp_path: Path) -> None:
+    async def main() -> None:
+        members = Processes(tmp_path)
+        (members.folders[1] / f"{_STARTS}.tmp").mkdir()
+        with pytest.raises(DataDirectoryUnwritable, match="Is a directory"):
+            await asyncio.wait_for(members.processes[1].run(), _START_SECONDS)
+        await members.aclose()
 
     asyncio.run(main())
 
