@@ -1,5 +1,6 @@
 """A node's data directory, behind an interface that also allows in-memory storage."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
@@ -16,7 +17,7 @@ from perdure.storage.data_directory import (
     open_disk,
     stopped_nodes_beside,
 )
-from perdure.storage.disk import Disk, FolderLock
+from perdure.storage.disk import Disk, FolderLock, OsDisk
 from perdure.storage.kv_store import COMPACTION_PREFIX, KeyValueStore, LmdbStore
 from perdure.storage.lmdb_build import check_lmdb_build
 from perdure.storage.wal import free_space_for_start
@@ -55,6 +56,8 @@ class FolderStorage:
     def __init__(self, folder: Path) -> None:
         # The tables that have been opened so far.
         self.tables: dict[PartitionId, LmdbStore] = {}
+        # Called on any thread if a write to the opened disk fails. See ``OsDisk``.
+        self.on_failure: Callable[[OSError], object] = lambda _: None
         self._folder = folder
         self._lock: FolderLock | None = None
 
@@ -62,7 +65,7 @@ class FolderStorage:
         check_lmdb_build()
         self._lock = lock_folder(self._folder)
         protect_data(self._folder)
-        disk = open_disk(self._folder)
+        disk = OsDisk(self._folder, self.on_failure)
         for pattern in (COPIES_FOLDER, f"{PARTITIONS_FOLDER}/*/{COMPACTION_PREFIX}*"):
             for copy in list(self._folder.glob(pattern)):  # left by a process that was killed
                 import shutil

@@ -179,8 +179,8 @@ def tune_garbage_collection() -> None:
 def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None:
     """Translates an ``OSError`` at startup into an error that tells the operator what to do.
 
-    Handles a full disk and an unwritable data directory. Returns None for any other error, which is
-    treated as a bug.
+    Handles a full or failing disk and an unwritable data directory. Returns None for any other
+    error, which is treated as a bug.
     """
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
@@ -193,8 +193,23 @@ def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None
                 f"{error.filename}: {error.strerror}. Make the user that runs perdure (uid "
                 f"{os.geteuid()}) the owner of {base_dir} and everything below it"
             )
+        case errno.EIO:
+            return DataDirectoryUnwritable(
+                f"the node can't start because the disk holding {base_dir} failed ({error}): check "
+                "the disk, then start it again"
+            )
         case _:
             return None
+
+
+def stop_after_failed_write(supervisor: Supervisor, error: OSError) -> None:
+    """Stops the node with an error that tells the operator which write failed, and why."""
+    failure = DataDirectoryUnwritable(
+        f"the node stops because a write to its data directory failed ({error}): check the disk "
+        "and the directory's permissions, then restart the node"
+    )
+    failure.__cause__ = error
+    supervisor.fail(failure)
 
 
 def on_unhandled_exception(

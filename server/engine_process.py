@@ -15,6 +15,7 @@ from perdure.node.config.model import Config
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.server.machine_config import DRAINED
 from perdure.server.machine_status import MachineStatus, Status
+from perdure.storage.disk import is_disk_failure
 
 if TYPE_CHECKING:  # the admin API is loaded after the ingress has opened
     from perdure.admin.api.http.context import Context
@@ -92,9 +93,12 @@ class EngineProcess:
         own = plane.membership.nodes[NodeId(self.context.runtime.identity.node_id)]
         is_drained = own.is_drained
         if is_drained != self._is_drained:
-            with suppress(OSError):  # the disk may be full; the next report retries
+            try:
                 if is_drained:
                     self._drained_file.touch()
                 else:
                     self._drained_file.unlink(missing_ok=True)
                 self._is_drained = is_drained
+            except OSError as error:  # If the disk is merely full, the next report retries.
+                if is_disk_failure(error):
+                    raise

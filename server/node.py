@@ -210,7 +210,13 @@ class Node:
     def _check_accepting(self, runtime: Runtime) -> None:
         if self._shutdown.is_requested:
             raise Draining("this node is stopping: retry later, or use another node")
-        if runtime.is_unwritable:
+        for local in runtime.partitions:
+            if (error := local.processor.flush_error) is not None:
+                raise DiskFull(
+                    f"the tables can't be written ({error}), so this node is rejecting new work: "
+                    "free some space or check the disk. No acknowledged data has been lost"
+                )
+        if runtime.writer.is_full:
             raise DiskFull(
                 "the disk is full, so this node is rejecting new work: free some space. No "
                 "acknowledged data has been lost"

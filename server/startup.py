@@ -30,6 +30,7 @@ from perdure.node.invoker.service_clients import ServiceClients, open_service_cl
 from perdure.node.node_storage import FolderStorage, open_metadata
 from perdure.node.partition.activity import Activity
 from perdure.node.partition.gateway import LocalPartition
+from perdure.node.process_setup import stop_after_failed_write
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
@@ -189,6 +190,7 @@ class Startup:
         self._shutdown = shutdown
         self._storage = host.storage or FolderStorage(self.folder)
         shutdown.add(StopStep.STORAGE, self._storage.close)
+        self._on_write_failed = partial(stop_after_failed_write, supervisor)
         self._cluster_waits: list[asyncio.Future[Any]] = []
         # These are attributes because components that are opened earlier need to refer to them.
         self._runtime: Runtime | None = None
@@ -279,6 +281,9 @@ class Startup:
 
     async def _open_storage(self) -> "tuple[Disk, EngineProcess | None, MetricsEndpoint | None]":
         """Locks the data directory, restoring it first if necessary, and opens the health port."""
+        if isinstance(self._storage, FolderStorage):
+            loop = asyncio.get_running_loop()
+            self._storage.on_failure = partial(loop.call_soon_threadsafe, self._on_write_failed)
         if not isinstance(self._storage, FolderStorage) or not needs_preparation(self._config):
             disk = self._storage.open()
             engine_process = self._join_machine()
@@ -680,7 +685,7 @@ class Startup:
         from perdure.server.setup.audit import open_audit_log
 
         return await self._wait_for_cluster(
-            open_audit_log(self._config, registers, self._host, self.entropy)
+            open_audit_log(self._config, registers, self._host, self.entropy, self._on_write_failed)
         )
 
 

@@ -175,7 +175,9 @@ def write_marker(disk: Disk, marker: Marker) -> None:
     try:
         disk.replace(MARKER, json.dumps(document, indent=2).encode() + b"\n")
     except DiskFullError as error:
-        raise DiskFull(f"there is no disk space for the file {MARKER}: free some space") from error
+        raise DiskFull(
+            f"there is no disk space for the file {MARKER} ({error.strerror}): free some space"
+        ) from error
 
 
 def check_owner(marker: Marker, cluster: str, node: str) -> None:

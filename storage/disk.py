@@ -189,7 +189,9 @@ class OsDisk:
     the operation can be retried once there is free space or a free file descriptor.
     """
 
-    def __init__(self, root: Path, on_failure: Callable[[OSError], None] = lambda _: None) -> None:
+    def __init__(
+        self, root: Path, on_failure: Callable[[OSError], object] = lambda _: None
+    ) -> None:
         self.root = root
         self._on_failure = on_failure
 

@@ -3,7 +3,7 @@
 The data directory is locked, so this process is the only writer. Each file contains the version
 (u64), a CRC of the version and value (u32), and the value. If a write fails for any reason other
 than a full disk or a lack of file descriptors, the state on disk is unknown and all later calls
-fail.
+fail. The disk reports such a failure to the node, which stops.
 """
 
 import asyncio
@@ -93,7 +93,8 @@ class FileMetadata:
                 await run_in_executor(self._threads, replace)
         except DiskFullError as error:
             raise DiskFull(
-                f"there is not enough disk space for metadata key {key}: free some space"
+                f"there is not enough disk space for metadata key {key} ({error.strerror}): "
+                "free some space"
             ) from error
         except OSError as error:
             if error.errno in (errno.EMFILE, errno.ENFILE):

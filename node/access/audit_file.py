@@ -40,6 +40,10 @@ _NODE_ITSELF = "node"
 _RESERVE = "reserve"
 _RESERVE_STEP = 8 * KIB  # at least one file system block
 _READ_BYTES = 1 * MIB
+# A long batch is synced in parts, so that a failed sync affects only the end of the file that is
+# rewritten on opening. The difference leaves room for the longest line.
+_UNSYNCED_BYTES_MAX = 64 * KIB
+_REWRITE_BYTES = 2 * _UNSYNCED_BYTES_MAX
 
 
 class AuditFiles:
@@ -63,7 +67,7 @@ class AuditFiles:
 
         ``echo`` is called with every line that is written.
         """
-        self.head = published
+        self.head = self._synced_head = published
         self.folder = folder
         self._node = node
         self._echo = echo
@@ -71,7 +75,7 @@ class AuditFiles:
         self._files_max = files_max
         self._reserve = _Reserve(folder)
         self._path = folder
-        self._size = 0
+        self._size = self._unsynced_bytes = 0
         self._file: OsFile | None = None
         self._is_begun = False
 
@@ -87,11 +91,15 @@ class AuditFiles:
             for event in events:
                 if self._size >= self._file_bytes_max:
                     self._begin_next(event.at_ms)
+                elif self._unsynced_bytes >= _UNSYNCED_BYTES_MAX:
+                    self._sync()
                 lines.append(self._write(event))
             self._sync()
             self._reserve.restore()
         except OSError:
-            self.close()  # the next call recovers its position from the files
+            # The next call recovers its position from the files, which may lose unsynced lines.
+            self.head, self._is_begun = self._synced_head, False
+            self.close()
             raise
         return lines
 
@@ -147,8 +155,21 @@ class AuditFiles:
             self._is_begun = True
         if end == self.head and self._path.is_file():
             self._file = OsFile(self._path, os.O_RDWR)
+            self._rewrite_end()
         else:
             self._create()
+
+    def _rewrite_end(self) -> None:
+        """Makes the current file durable, even if this or an earlier process failed to sync it.
+
+        After a failed sync, the kernel marks the pages as clean. They can still be read, but no
+        later sync writes them, so they would leave a hole in the log once the machine restarts.
+        """
+        assert self._file is not None
+        start = max(0, self._size - _REWRITE_BYTES)
+        self._write_at(self._file.read(self._size - start, start), start)
+        self._sync()
+        sync_path(self.folder)
 
     def _find_end(self) -> Head:
         """Finds the last complete line on disk, and returns its sequence number and digest.
@@ -189,25 +210,30 @@ class AuditFiles:
             oldest.unlink(missing_ok=True)
 
     def _write(self, event: Event) -> Sealed:
-        assert self._file is not None
         sealed = seal(event, self._node, self.head)
         data = sealed.line + b"\n"
-        while True:
-            try:
-                self._file.write([data], self._size)
-                break
-            except DiskFullError:
-                os.truncate(self._path, self._size)  # discard any partial write
-                if not self._reserve.shrink():
-                    raise
+        self._write_at(data, self._size)
         self._size += len(data)
+        self._unsynced_bytes += len(data)
         self.head = sealed.head
         self._echo(data)
         return sealed
 
+    def _write_at(self, data: bytes, offset: int) -> None:
+        assert self._file is not None
+        while True:
+            try:
+                self._file.write([data], offset)
+                return
+            except DiskFullError:
+                os.truncate(self._path, self._size)  # discard any partial write
+                if not self._reserve.shrink():
+                    raise
+
     def _sync(self) -> None:
         assert self._file is not None
         self._file.sync_data()
+        self._synced_head, self._unsynced_bytes = self.head, 0
 
 
 class _Reserve:

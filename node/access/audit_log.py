@@ -27,6 +27,7 @@ from perdure.core.structured_logging import logger
 from perdure.node.access.audit import AuditedRequest, Event, Head, Sealed
 from perdure.node.access.audit_aggregation import RepeatedEvents
 from perdure.node.access.audit_file import AuditFiles
+from perdure.storage.disk import is_disk_failure
 
 log = logger("audit")
 
@@ -34,6 +35,9 @@ log = logger("audit")
 AUDIT_PUBLISH_MS = 200
 # How often an otherwise idle log checks for coalesced events to write.
 AUDIT_AGGREGATION_MS = 60_000
+# How long writes may keep failing, other than for lack of space, before the node stops. Retrying is
+# safe, because the end of the file is written again, but the node can't be administered meanwhile.
+AUDIT_FAILING_MS = 10_000
 # The timeout for publishing the head at shutdown.
 AUDIT_CLOSE_MS = 1_000
 # Repeated rejections and reads are coalesced over these intervals.
@@ -59,7 +63,8 @@ class AuditStatistics(msgspec.Struct, frozen=True):
 class AuditLog:
     """Writes audit events to disk without blocking the event loop.
 
-    A background thread writes the queued events in order, and syncs once per batch.
+    A background thread writes the queued events in order, and syncs once per batch. ``on_failure``
+    is called if the disk keeps failing, or fails during a redaction.
     """
 
     def __init__(
@@ -68,11 +73,14 @@ class AuditLog:
         threads: tuple[Executor, Executor],
         clock: Clock,
         register: "HeadRegister",
+        on_failure: Callable[[OSError], None],
     ) -> None:
         self._files = files
         self._writer, self._reader = threads
         self._clock = clock
         self._register = register
+        self._on_failure = on_failure
+        self._failing_since: float | None = None
         self._head = self._published = files.head
         self._waiting: list[tuple[Event, asyncio.Future[int] | None]] = []
         self._is_closed = False
@@ -154,6 +162,8 @@ class AuditLog:
         try:
             return await run_in_executor(self._writer, job)
         except OSError as error:
+            if is_disk_failure(error):  # A retry can't tell whether a redacted file is durable.
+                self._on_failure(error)
             raise AuditUnwritable(f"the audit log can't be redacted: {error}") from error
 
     # --- Reading --------------------------------------------------------------------------------
@@ -180,8 +190,9 @@ class AuditLog:
         recovered.
         """
         while not self._is_closed:
+            pause_ms = AUDIT_AGGREGATION_MS if self._failing_since is None else AUDIT_FAILING_MS
             with suppress(TimeoutError):
-                async with asyncio.timeout(AUDIT_AGGREGATION_MS / 1000):
+                async with asyncio.timeout(pause_ms / 1000):
                     await self._has_grown.wait()
             await asyncio.sleep(AUDIT_PUBLISH_MS / 1000)
             self._has_grown.clear()
@@ -246,7 +257,7 @@ class AuditLog:
         )
 
     def _on_written(self, batch: Batch, lines: list[Sealed]) -> None:
-        self.problem = ""
+        self.problem, self._failing_since = "", None
         self._line_count += len(lines)
         if lines:
             self._head = lines[-1].head
@@ -269,6 +280,13 @@ class AuditLog:
                         "free some space, or check the disk"
                     )
                 )
+        if not isinstance(failure, OSError) or not is_disk_failure(failure):
+            self._failing_since = None
+        elif self._failing_since is None:
+            self._failing_since = self._clock.monotonic()
+            self._has_grown.set()  # wakes ``run``, which retries
+        elif self._clock.monotonic() - self._failing_since >= AUDIT_FAILING_MS / 1000:
+            self._on_failure(failure)
         self._write_waiting()
 
 

@@ -158,7 +158,7 @@ class Fencing:
         self._mine = msgspec.structs.replace(self._mine, removed=removed)
         try:
             self._disk.replace(REMOVALS_FILE, msgspec.json.encode(removed))
-        except OSError as error:  # a full disk must not stop the node: its peers will tell it again
+        except OSError as error:  # If the disk is merely full, the peers will tell the node again.
             log.warning("membership.removals.unsaved", reason=error)
 
 

@@ -19,6 +19,7 @@ import asyncio
 import contextlib
 import shutil
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from functools import partial
 from itertools import starmap
 from pathlib import Path
 from typing import TypeVar
@@ -64,6 +65,7 @@ from perdure.node.bootstrap.bootstrap_messages import (
 )
 from perdure.node.bootstrap.member_ports import MemberPorts
 from perdure.node.bootstrap.quorum_file import read_quorums, write_quorums
+from perdure.node.process_setup import stop_after_failed_write
 from perdure.storage.data_directory import MEMBER_FOLDER, read_marker
 from perdure.storage.disk import Disk, OsDisk
 
@@ -557,7 +559,8 @@ class MetadataMember:
     # --- Storage --------------------------------------------------------------------------------
 
     def _storage(self, quorum: int) -> OsDisk:
-        return OsDisk(self._root / folder_of(quorum))
+        stop = partial(stop_after_failed_write, self._supervisor)
+        return OsDisk(self._root / folder_of(quorum), stop)
 
     def _identity(self, quorum: int) -> MemberIdentity | None:
         if not self._disk.exists(folder_of(quorum)):

@@ -279,7 +279,7 @@ class Processor:
         if self.flush_error is not None:
             raise DiskFull(
                 f"the tables of partition {self.partition} can't be written ({self.flush_error}): "
-                "free some space, then retry; nothing is lost"
+                "free some space or check the disk, then retry; nothing is lost"
             )
 
     def pause(self) -> None:
@@ -586,8 +586,8 @@ class Processor:
         except OSError as error:
             raise DiskFull(
                 f"the tables of partition {self.partition} can't be written ({error}): free some "
-                "space, then start the node again; nothing is lost, because the changes are in the "
-                "log"
+                "space or check the disk, then start the node again; nothing is lost, because the "
+                "changes are in the log"
             ) from error
 
 

@@ -34,7 +34,11 @@ class HostProcess(Protocol):
 
 
 async def open_audit_log(
-    config: Config, metadata: MetadataStore, process: HostProcess, entropy: Entropy
+    config: Config,
+    metadata: MetadataStore,
+    process: HostProcess,
+    entropy: Entropy,
+    on_failure: Callable[[OSError], None],
 ) -> AuditLog:
     """Opens the node's audit log.
 
@@ -49,7 +53,7 @@ async def open_audit_log(
     folder = config.base_dir / config.node_name / _FOLDER
     files = AuditFiles(folder, config.node_name, head, echo)
     threads = process.make_thread("audit"), process.make_thread("audit-reader")
-    audit = AuditLog(files, threads, process.clock, register)
+    audit = AuditLog(files, threads, process.clock, register, on_failure)
     await _record_pending(audit, OsDisk(folder.parent))
     return audit
 

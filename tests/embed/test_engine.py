@@ -238,6 +238,24 @@ def test_calls_fail_when_the_engine_has_failed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_engine_fails_if_its_metadata_cant_be_written(tmp_path):
+    async def work():
+        failed = asyncio.get_running_loop().create_future()
+        async with Embedded(tmp_path, shop, Stock, on_failure=failed.set_result) as engine:
+            (folder,) = tmp_path.rglob("metadata")
+            (folder / "key.tmp").mkdir()
+            with pytest.raises(IsADirectoryError):
+                await engine._engine.node.components.metadata.registers.cas("key", None, b"")
+            failure = await asyncio.wait_for(failed, 20)
+            assert failure.code == "DIR0006"
+            assert "Is a directory" in failure.message
+            with pytest.raises(Unreachable):
+                await engine.call(buy, "tea", "4242")
+
+    asyncio.run(work())
+
+
+@pytest.mark.slow
 def test_failed_engine_shuts_down_even_if_on_failure_raises(tmp_path):
     def on_failure(error):
         raise ValueError("the callback has a bug too")

@@ -191,6 +191,50 @@ def test_changes_are_recorded_while_the_disk_is_full(
     assert os.stat(path).st_mode & 0o077 == 0
 
 
+class FailingSyncs:
+    """Tracks what is on disk if a failed sync discards the pending writes, as it does on Linux."""
+
+    def __init__(self, monkeypatch):
+        self.durable, self.pending, self.is_failing = bytearray(), [], False
+        write = OsFile.write
+
+        def record(file, parts, offset):
+            write(file, parts, offset)
+            self.pending.append((offset, b"".join(parts)))
+
+        monkeypatch.setattr(OsFile, "write", record)
+        monkeypatch.setattr(OsFile, "sync_data", lambda _: self.sync())
+
+    def sync(self):
+        pending, self.pending = self.pending, []
+        if self.is_failing:
+            raise OSError(errno.EIO, "Input/output error")
+        for offset, data in pending:
+            self.durable = self.durable.ljust(offset, b"\0")
+            self.durable[offset : offset + len(data)] = data
+
+
+@pytest.mark.parametrize("then", ["retry", "restart", "eviction"])
+def test_failed_sync_leaves_no_hole(tmp_path, monkeypatch, then):
+    disk = FailingSyncs(monkeypatch)
+    files = AuditFiles(tmp_path, "n", Head())
+    (first,) = files.append(events("a"))
+    (path,) = list_files(tmp_path)
+    disk.is_failing = True
+    for _ in range(3):
+        with pytest.raises(OSError, match="Input/output"):
+            files.append(events(*["b"] * 1000))
+    disk.is_failing = False
+    if then == "restart":
+        files = AuditFiles(tmp_path, "n", first.head)
+    elif then == "eviction":
+        path.write_bytes(disk.durable.ljust(path.stat().st_size, b"\0"))
+    files.append(events("c"))
+    files.close()
+    path.write_bytes(disk.durable)  # the machine restarts
+    assert verify(tmp_path, files.head) == (files.head.seq, [])
+
+
 def subjects(*texts: str) -> list[Event]:
     return [
         Event(at_ms=0, audited=AuditedRequest(caller="a", source="", operation="x", subject=text))

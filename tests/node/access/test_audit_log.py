@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from errno import EMFILE, ENOSPC
+from errno import EIO, EMFILE, ENOSPC
 from pathlib import Path
 from typing import Any
 
@@ -43,11 +43,13 @@ class FullDisk(OsDisk):
         super().replace(path, content)
 
 
-async def opened(folder: Path, clock: Clock | None = None, disk: OsDisk | None = None) -> AuditLog:
+async def opened(
+    folder: Path, clock: Clock | None = None, disk: OsDisk | None = None, on_failure=pytest.fail
+) -> AuditLog:
     register = HeadRegister(FileMetadata(disk or OsDisk(folder)), "node-1")
     files = AuditFiles(folder / "audit", "node-1", await register.read())
     threads = SingleThreadExecutor("writer"), SingleThreadExecutor("reader")
-    return AuditLog(files, threads, clock or Clock(), register)
+    return AuditLog(files, threads, clock or Clock(), register, on_failure)
 
 
 def lines_in(folder: Path) -> list[dict[str, Any]]:
@@ -181,6 +183,31 @@ def test_problem_ends_without_another_change(
         await audit.aclose()
 
     asyncio.run(block())
+
+
+@pytest.mark.parametrize(("code", "is_fatal"), [(EIO, True), (ENOSPC, False), (EMFILE, False)])
+def test_lasting_failure_stops_the_node_unless_the_disk_is_full(
+    tmp_path, monkeypatch, code, is_fatal
+):
+    def fail(*_):
+        attempts.append(code)
+        raise OSError(code, "no luck")
+
+    async def change():
+        audit = await opened(tmp_path, on_failure=failures.append)
+        following = asyncio.create_task(audit.run())
+        with pytest.raises(AuditUnwritable):
+            await audit.begin(audited())
+        await until(lambda: len(attempts) > 3)
+        following.cancel()
+        await audit.aclose()
+
+    attempts, failures = [], []
+    for name in ("AUDIT_PUBLISH_MS", "AUDIT_AGGREGATION_MS", "AUDIT_FAILING_MS"):
+        monkeypatch.setattr(audit_log, name, 1)
+    monkeypatch.setattr(AuditFiles, "_sync", fail)
+    asyncio.run(change())
+    assert bool(failures) == is_fatal
 
 
 def test_change_fails_if_it_cant_be_recorded(
