@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from tests.support.child_process import ROOT
@@ -31,14 +32,22 @@ def older(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     return _extract(VERSIONS[APPLY_VERSION - 1], tmp_path_factory)
 
 
-def _extract(release: str, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+def extract_release(release: str, folder: Path) -> tuple[str, ...] | None:
+    """Returns the command of a release, or None if it isn't in this checkout's history."""
     if command := os.environ.get("PREVIOUS_PERDURE"):
         return (command,)
-    folder = tmp_path_factory.mktemp("previous")
     archive = subprocess.run(
         ["git", "-C", ROOT, "archive", RELEASE_COMMITS[release]], capture_output=True, check=False
     )
     if archive.returncode:
-        pytest.skip(f"release {release} isn't in this checkout's history")
+        return None
+    folder.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     return ("env", f"PYTHONPATH={folder}/src", *CURRENT)
+
+
+def _extract(release: str, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    command = extract_release(release, tmp_path_factory.mktemp("previous"))
+    if command is None:
+        pytest.skip(f"release {release} isn't in this checkout's history")
+    return command
