@@ -198,6 +198,10 @@ chaos-workers: install  ## Run long steps while workers and nodes fail; needs ro
 	$(BIN)/python -m tests.system.chaos.workers $(addprefix --fault ,$(FAULT)) \
 		$(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
+power: install  ## Cut the power of real file systems under nodes and clusters; needs root (SCENARIO= FS= CUTS= SEED= JOBS=).
+	$(BIN)/python -m tests.system.power $(addprefix --scenario ,$(SCENARIO)) $(addprefix --file-system ,$(FS)) \
+		$(if $(CUTS),--cuts $(CUTS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
+
 compose-recipe: install  ## Run the README's Docker Compose commands.
 	$(BIN)/python -m tests.system.containers recipe $(if $(KEEP),--keep)
 

@@ -1,0 +1,116 @@
+"""Scenarios in which a write fails. A cut follows each, to expose what only the page cache has."""
+
+import errno
+import os
+import shutil
+from itertools import cycle, islice
+from pathlib import Path
+
+from tests.support.polling import until
+from tests.system.power import cluster_scenarios, file_contents
+from tests.system.power.clients import Load
+from tests.system.power.nodes import Node
+from tests.system.power.run import PowerRun
+
+# The content of the write that fails, and whether the node must then stop. LMDB reports a full disk
+# as an I/O error too, so a node may retry a write of its tables.
+_WRITES = {
+    "the log": (file_contents.LOG_FRAME, True),
+    "the metadata": (file_contents.REGISTRY, True),
+    "the audit log": (file_contents.AUDIT_RECORD, True),
+    "a new log file": (file_contents.LOG_HEADER, True),
+    "a page of the tables": (file_contents.TABLES_PAGE, False),
+    "the header of the tables": (file_contents.TABLES_HEADER, False),
+}
+_LOAD = Load(("call", "send", "box", "key", "deployment"), pause_seconds=0.1)
+
+
+async def write_errors(run: PowerRun, cuts: int) -> None:
+    """Fails one write to each kind of file in turn."""
+    node = run.create_node()
+    node.alter("small-log-files")
+    await run.start(node)
+    for name, (content, must_stop) in islice(cycle(_WRITES.items()), cuts):
+        print(f"failing a write to {name}", flush=True)
+        run.clients.start([node], _LOAD)
+        await _fail_write(run, node, content)
+        if must_stop:
+            what = f"the node stops after a failed write to {name}"
+            await until(lambda: not node.is_running, what=what, details=node.log_tail)
+            assert node.exit_code() != 0, node.log_tail()
+            assert os.strerror(errno.EIO) in node.log_tail(), node.log_tail()
+        await _work_and_cut(run, node)
+    await run.finish(node)
+
+
+async def cluster_write_errors(run: PowerRun, cuts: int) -> None:
+    """Fails one write to Raft's journal or to the log of one node, and then cuts all nodes."""
+    nodes = run.create_nodes(3)
+    await run.start(*nodes)
+    for content in islice(cycle((file_contents.RAFT_GROUP, file_contents.LOG_FRAME)), cuts):
+        node = run.dice.choice(nodes)
+        run.clients.start(nodes, Load(pause_seconds=0.15))
+        await _fail_write(run, node, content)
+        await _work_and_cut(run, node)
+    await cluster_scenarios.finish(run, nodes[0])
+
+
+async def full_disk(run: PowerRun, cuts: int) -> None:
+    """Fills the disk until a request fails. The node must keep running, and recover unaided."""
+    node = run.create_node()
+    await run.start(node)
+    filler = node.disk.path / "filler"
+    for _ in range(cuts):
+        run.clients.start([node], Load(pause_seconds=0.1))
+        await run.clients.wait_acknowledged(10)
+
+        async def is_rejected() -> bool:
+            _fill(filler)
+            return not await run.clients.request(node, "deployment")
+
+        await until(is_rejected, what="a request fails for lack of space")
+        shutil.rmtree(filler)
+        await until(lambda: node.check_alive() and run.clients.request(node, "deployment"))
+        await run.clients.wait_acknowledged(10)
+        node.check_alive()
+        run.power_cycle(node)
+        await run.recover(node)
+    await run.finish(node)
+
+
+async def _fail_write(run: PowerRun, node: Node, content: bytes) -> None:
+    before = node.disk.failed_writes
+    node.disk.fail_write(content)
+    await until(lambda: node.disk.failed_writes > before, what=f"a write that contains {content}")
+    run.counts["failed writes"] += 1
+
+
+async def _work_and_cut(run: PowerRun, node: Node) -> None:
+    """Has the node acknowledge each kind of request, restarting it once if it stops, and cuts."""
+    starts = node.starts
+
+    async def is_acknowledged(kind: str) -> bool:
+        if not node.is_running and node.starts == starts:
+            node.close()
+            node.start()
+        node.check_alive()
+        return await run.clients.request(node, kind)
+
+    for kind in ("call", "key", "deployment") * 3:
+        await until(lambda kind=kind: is_acknowledged(kind), what=kind, details=node.log_tail)
+    run.power_cycle(*run.nodes)
+    await run.recover(*run.nodes)
+
+
+def _fill(folder: Path) -> None:
+    assert folder.parent.is_mount(), "this must never fill the machine's own disk"
+    size = 1 << 30
+    while size >= 4096:
+        try:
+            folder.mkdir(exist_ok=True)
+            with (folder / "blocks").open("ab") as file:
+                os.posix_fallocate(file.fileno(), file.tell(), size)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            size //= 2
