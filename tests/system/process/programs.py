@@ -5,6 +5,7 @@ that wait go only to services, or to cells with a higher number than those alrea
 prevents deadlocks.
 """
 
+import base64
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -190,8 +191,14 @@ def encode(program: Program) -> dict[str, Json]:
         "ops": [_encode_op(program, index, op) for index, op in enumerate(program.ops)],
         "failure": failure_message(program.name) if program.fails else "",
         "code": FAILURE_CODE,
-        "padding": "x" * program.padding_bytes,
+        "padding": _padding(program),
     }
+
+
+def _padding(program: Program) -> str:
+    """Returns random text, because a repeated letter would take no space in compressed tables."""
+    size = program.padding_bytes
+    return base64.b64encode(random.Random(program.name).randbytes(size))[:size].decode()
 
 
 def _encode_op(program: Program, index: int, op: Op) -> dict[str, Json]:
