@@ -76,7 +76,8 @@ def test_connection_limit_leaves_files_for_log(
         (errno.EACCES, DataDirectoryUnwritable),
         (errno.EROFS, DataDirectoryUnwritable),
         (errno.ENOSPC, DiskFull),
-        (errno.EIO, None),
+        (errno.EIO, DataDirectoryUnwritable),
+        (errno.EINVAL, None),
     ],
 )
 def test_start_failure_of_operating_system_has_advice(
