@@ -31,7 +31,10 @@ async def formation(run: PowerRun, cuts: int) -> None:
     for node in nodes:
         node.disk.save()
     before = [node.disk.flushes for node in nodes]
-    await run.start(*nodes)
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        await run.wait_started(node)
     flushes = min(node.disk.flushes - count for node, count in zip(nodes, before, strict=True))
     for number, flush in enumerate(run.spread(flushes, cuts)):
         run.rack.cut(node.disk for node in nodes)

@@ -135,9 +135,12 @@ class Disk:
         """Plans a cut, as ``Drive.aim`` does. The other disks lose power at the same moment."""
         self._rack.call("aim", self.number, flush, after, [disk.number for disk in others])
 
-    def fail_write(self, containing: bytes) -> None:
-        """Fails the next write that contains these bytes with an I/O error."""
-        self._rack.call("fail_write", self.number, containing)
+    def fail_writes(self, containing: bytes, count: int) -> None:
+        """Fails the next ``count`` writes that contain these bytes with an I/O error."""
+        self._rack.call("fail_writes", self.number, containing, count)
+
+    def repair(self) -> None:
+        self.fail_writes(b"", 0)
 
     def power_cycle(self, tear: Tear, dice: random.Random) -> int:
         """Cuts the power if it is still on, and mounts what survives.

@@ -45,7 +45,8 @@ class Drive:
         self._cached_at_cut: int | None = None
         self._flushes_until_cut: int | None = None
         self._awaited_content = b""
-        self._failing_content: bytes | None = None
+        self._failing_content = b""
+        self._failures_left = 0
 
     @property
     def is_cut(self) -> bool:
@@ -56,8 +57,8 @@ class Drive:
 
     def write(self, offset: int, content: bytes) -> bool:
         """Writes to the cache. Returns False if the write fails, in which case it has no effect."""
-        if self._failing_content is not None and self._failing_content in content:
-            self._failing_content = None
+        if self._failures_left and self._failing_content in content:
+            self._failures_left -= 1
             self.failed_writes += 1
             return False
         if self._awaited_content in content:
@@ -88,14 +89,14 @@ class Drive:
         assert flush >= 1
         self._flushes_until_cut, self._awaited_content = flush, after
 
-    def fail_write(self, containing: bytes) -> None:
-        """Fails the next write that contains these bytes."""
-        self._failing_content = containing
+    def fail_writes(self, containing: bytes, count: int) -> None:
+        """Fails the next ``count`` writes that contain these bytes, replacing any earlier plan."""
+        self._failing_content, self._failures_left = containing, count
 
     def cut(self) -> None:
         if not self.is_cut:
             self._cached_at_cut = len(self._cache)
-        self._flushes_until_cut = self._failing_content = None
+        self._flushes_until_cut, self._failures_left = None, 0
 
     def power_on(self, tear: Tear, dice: random.Random) -> int:
         """Leaves only what survives the cut in the image. Returns how many bytes were at risk."""

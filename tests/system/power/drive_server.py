@@ -44,8 +44,8 @@ class DriveServer:
         self.drives[number].aim(flush, after)
         self._cut_together[number] = others
 
-    def fail_write(self, number: int, containing: bytes) -> None:
-        self.drives[number].fail_write(containing)
+    def fail_writes(self, number: int, containing: bytes, count: int) -> None:
+        self.drives[number].fail_writes(containing, count)
 
     def flush(self, number: int) -> None:
         if not self.drives[number].flush():

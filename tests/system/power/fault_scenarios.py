@@ -3,8 +3,10 @@
 import errno
 import os
 import shutil
+import sys
 from itertools import cycle, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.support.polling import until
 from tests.system.power import cluster_scenarios, file_contents
@@ -12,29 +14,37 @@ from tests.system.power.clients import Load
 from tests.system.power.nodes import Node
 from tests.system.power.run import PowerRun
 
-# The content of the write that fails, and whether the node must then stop. LMDB reports a full disk
-# as an I/O error too, so a node may retry a write of its tables.
-_WRITES = {
-    "the log": (file_contents.LOG_FRAME, True),
-    "the metadata": (file_contents.REGISTRY, True),
-    "the audit log": (file_contents.AUDIT_RECORD, True),
-    "a new log file": (file_contents.LOG_HEADER, True),
-    "a page of the tables": (file_contents.TABLES_PAGE, False),
-    "the header of the tables": (file_contents.TABLES_HEADER, False),
+
+class _Fault(NamedTuple):
+    content: bytes
+    writes: int
+    must_stop: bool
+
+
+_FAULTS = {
+    "the log": _Fault(file_contents.LOG_FRAME, 1, must_stop=True),
+    "the metadata": _Fault(file_contents.REGISTRY, 1, must_stop=True),
+    # The audit log may retry for a few seconds, because it writes its end again.
+    "the audit log, briefly": _Fault(file_contents.AUDIT_RECORD, 5, must_stop=False),
+    "the audit log": _Fault(file_contents.AUDIT_RECORD, sys.maxsize, must_stop=True),
+    "a new log file": _Fault(file_contents.LOG_HEADER, 1, must_stop=True),
+    # LMDB reports a full disk as an I/O error too, so a node may retry these.
+    "a page of the tables": _Fault(file_contents.TABLES_PAGE, 1, must_stop=False),
+    "the header of the tables": _Fault(file_contents.TABLES_HEADER, 1, must_stop=False),
 }
 _LOAD = Load(("call", "send", "box", "key", "deployment"), pause_seconds=0.1)
 
 
 async def write_errors(run: PowerRun, cuts: int) -> None:
-    """Fails one write to each kind of file in turn."""
+    """Fails writes to each kind of file in turn."""
     node = run.create_node()
     node.alter("small-log-files")
     await run.start(node)
-    for name, (content, must_stop) in islice(cycle(_WRITES.items()), cuts):
-        print(f"failing a write to {name}", flush=True)
+    for name, fault in islice(cycle(_FAULTS.items()), cuts):
+        print(f"failing writes to {name}", flush=True)
         run.clients.start([node], _LOAD)
-        await _fail_write(run, node, content)
-        if must_stop:
+        await _fail_writes(run, node, fault.content, fault.writes)
+        if fault.must_stop:
             what = f"the node stops after a failed write to {name}"
             await until(lambda: not node.is_running, what=what, details=node.log_tail)
             assert node.exit_code() != 0, node.log_tail()
@@ -50,7 +60,7 @@ async def cluster_write_errors(run: PowerRun, cuts: int) -> None:
     for content in islice(cycle((file_contents.RAFT_GROUP, file_contents.LOG_FRAME)), cuts):
         node = run.dice.choice(nodes)
         run.clients.start(nodes, Load(pause_seconds=0.15))
-        await _fail_write(run, node, content)
+        await _fail_writes(run, node, content, 1)
         await _work_and_cut(run, node)
     await cluster_scenarios.finish(run, nodes[0])
 
@@ -78,11 +88,18 @@ async def full_disk(run: PowerRun, cuts: int) -> None:
     await run.finish(node)
 
 
-async def _fail_write(run: PowerRun, node: Node, content: bytes) -> None:
+async def _fail_writes(run: PowerRun, node: Node, content: bytes, count: int) -> None:
+    """Fails writes until there have been ``count`` failures, or the node has stopped."""
     before = node.disk.failed_writes
-    node.disk.fail_write(content)
-    await until(lambda: node.disk.failed_writes > before, what=f"a write that contains {content}")
-    run.counts["failed writes"] += 1
+    node.disk.fail_writes(content, count)
+    await until(
+        lambda: node.disk.failed_writes == before + count or not node.is_running,
+        what=f"the node stops, or has tried {count} writes that contain {content}",
+        details=node.log_tail,
+    )
+    node.disk.repair()
+    assert node.disk.failed_writes > before, f"the node stopped too early{node.log_tail()}"
+    run.counts["failed writes"] += node.disk.failed_writes - before
 
 
 async def _work_and_cut(run: PowerRun, node: Node) -> None:

@@ -62,11 +62,11 @@ class PowerRun:
 
     async def wait_started(self, node: Node) -> None:
         """Waits until a node is ready, or loses power. Fails if it exits for another reason."""
-        await _wait_responding(node, "/restate/health")
+        await _wait_responding(node, node.admin_port, "/health")
 
     async def wait_serving(self, node: Node) -> None:
         """Like ``wait_started``, but the node must also complete a call."""
-        await _wait_responding(node, "/Book/none/get")
+        await _wait_responding(node, node.ingress_port, "/Book/none/get")
 
     async def wait_cut(self, node: Node) -> None:
         """Waits for the planned cut, so that a scenario fails if it misses its target."""
@@ -115,11 +115,11 @@ class PowerRun:
         self._ledger.close()
 
 
-async def _wait_responding(node: Node, path: str) -> None:
+async def _wait_responding(node: Node, port: int, path: str) -> None:
     async def is_settled() -> bool:
         if _has_lost_power(node):
             return True
-        response = await send(node.ingress_port, path)
+        response = await send(port, path)
         return response is not None and response.status == 200
 
     await until(is_settled, what=f"{node.name} responds to {path}", details=node.log_tail)

@@ -50,7 +50,7 @@ SCENARIOS = {
     "restore": Scenario(operation_scenarios.restore, {"ext4": 6}),
     "upgrade": Scenario(operation_scenarios.upgrade, {"ext4": 6}),
     "first-start": Scenario(operation_scenarios.first_start, {"ext4": 6, "xfs": 4}),
-    "write-errors": Scenario(fault_scenarios.write_errors, {"ext4": 6}),
+    "write-errors": Scenario(fault_scenarios.write_errors, {"ext4": 7}),
     "backup": Scenario(node_scenarios.backup, {"ext4": 8}),
     "compaction": Scenario(node_scenarios.compaction, {"ext4": 8, "xfs": 6}),
     "metadata": Scenario(node_scenarios.metadata, {"ext4": 10, "xfs": 8, "btrfs": 8}),

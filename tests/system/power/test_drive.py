@@ -75,7 +75,7 @@ def test_aimed_cut_interrupts_the_chosen_flush_after_the_content(drive):
 
 
 def test_only_the_first_matching_write_fails_and_has_no_effect(drive):
-    drive.fail_write(b"mark")
+    drive.fail_writes(b"mark", 1)
 
     assert drive.write(0, b"others")
     assert not drive.write(0, b"a mark")
