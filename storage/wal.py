@@ -214,10 +214,7 @@ class Wal:
             frame_seq += 1
             parts.append(header)
             parts.extend(frame.body)
-        end = tail.position + size + -size % SECTOR_BYTES
-        # Fill the last page, or the kernel has to read it from disk first unless it is cached.
-        page_end = min(end + -end % _PAGE_BYTES, file.size)
-        parts.append(bytes(page_end - tail.position - size))
+        parts.append(_pad_to_page(tail.position + size, file.size))
         failpoint("wal.before_write")
         try:
             file.file.write(parts, tail.position)
@@ -237,7 +234,7 @@ class Wal:
         self._frames += len(frames)
         self._bytes += size
         self._tail = WalTail(
-            position=end,
+            position=position + -position % SECTOR_BYTES,
             frame_seq=frame_seq,
             prev_crc=prev_crc,
             group_id=(tail.group_id + 1) & 0xFFFF_FFFF,
@@ -527,6 +524,11 @@ class Wal:
             self._spares.append((name, size))
         else:
             self._disk.remove(name)
+
+
+def _pad_to_page(end: int, file_size: int) -> bytes:
+    """Returns the zeros that fill a write's last page, so that the kernel needn't read it first."""
+    return bytes(min(-end % _PAGE_BYTES, file_size - end))
 
 
 def free_space_for_start(disk: Disk) -> None:
