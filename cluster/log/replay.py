@@ -117,5 +117,5 @@ def _check_next(partition: int, expected: int, actual: int) -> None:
     if expected != actual:
         raise LogDamaged(
             f"partition {partition} needs record {expected}, but the log continues at {actual}: "
-            "restore the data directory from a backup, or wipe it"
+            "restore a single node from a backup, or replace a node in a cluster"
         )

@@ -119,8 +119,8 @@ async def take_over(
     if durable_lsn >= base_lsn:
         raise StoreAheadOfLog(
             f"partition {partition} has applied record {durable_lsn}, but its log ends before "
-            f"{base_lsn}: a log file was lost or rolled back; restore the data "
-            "directory from a backup, or wipe it"
+            f"{base_lsn}: a log file was lost or rolled back; restore a single node from a "
+            "backup, or replace a node in a cluster"
         )
     register = await attempt.extend(own_claim, recovered)
     # The tail is final only now: until the compare-and-set, a competitor could choose another.
