@@ -5,6 +5,8 @@ same started system. Those that leave many invocations behind, or kill the syste
 own.
 """
 
+import base64
+import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -144,8 +146,10 @@ def run_replay(session: Session) -> None:
 def run_payload(session: Session) -> None:
     """Measures calls whose payload passes through a durable step and back."""
     for name, size in (("1 KiB", 1024), ("100 KiB", 100 * 1024), ("1 MiB", 1024 * 1024 - 64)):
+        # The servers compress their tables, so a repeated letter would cost almost nothing.
+        text = base64.b64encode(random.randbytes(size * 3 // 4)).decode()
         outcome = session.load(
-            "/Bench/echo", "x" * size, session.sizes.payloads, 1,
+            "/Bench/echo", text, session.sizes.payloads, 1,
             seconds_max=session.sizes.payload_seconds,
         )  # fmt: skip
         session.figures[f"payload: {name} p50, ms"] = outcome.quantile_ms(0.5)
