@@ -453,6 +453,8 @@ class ClusterRuntime(Runtime):
 
         Requests that were waiting for a leader can then be sent immediately.
         """
+        # Otherwise, a new cluster would run those requests at version 1, until the next tick.
+        self.partitions[partition].leader.raise_apply_version(self.plane.common_apply_version())
         self._record_leader(partition, epoch, self.identity.writer)
         for node in self.plane.membership.members():
             if node != self.identity.node_id:

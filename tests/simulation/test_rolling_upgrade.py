@@ -3,6 +3,7 @@
 import asyncio
 import json
 from functools import partial
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -34,6 +35,7 @@ from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Success, Target
 from perdure.engine.tables.keys import object_group
+from perdure.node.runtime.cluster_runtime import ClusterRuntime
 
 
 @pytest.mark.slow
@@ -101,6 +103,32 @@ def test_release_in_the_register_counts_until_a_node_reports() -> None:
             await life.machine.end("kill")
 
     run(1, main)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_first_leaders_raise_the_apply_version_immediately(seed: int) -> None:
+    """Otherwise, a new cluster would run its first calls without the features of this release."""
+
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, seed)
+        versions = []
+        record = ClusterRuntime._record_leader
+
+        def record_version(runtime, partition, epoch, writer):
+            if writer == runtime.identity.writer:
+                proposed = runtime.partitions[partition].leader._versions._version
+                versions.append((proposed, runtime.plane.common_apply_version()))
+            record(runtime, partition, epoch, writer)
+
+        with mock.patch.object(ClusterRuntime, "_record_leader", record_version):
+            await cluster.start()
+            await cluster.until(cluster._has_leaders, "every partition has a leader")
+        assert (APPLY_VERSION, APPLY_VERSION) in versions
+        assert all(proposed >= common for proposed, common in versions)
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(seed, main)
 
 
 def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
