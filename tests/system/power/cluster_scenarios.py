@@ -14,7 +14,7 @@ _LOAD = Load(pause_seconds=0.15)
 async def load(run: PowerRun, cuts: int) -> None:
     """Cuts during any flush, a commit of the tables, or a write of Raft's journal."""
     nodes = run.create_nodes(3)
-    await run.start(*nodes)
+    await _form(run, nodes)
     for number in range(cuts):
         victims = _choose_victims(run, number)
         after = run.dice.choice((b"", file_contents.RAFT_GROUP, file_contents.TABLES_HEADER))
@@ -58,7 +58,7 @@ async def formation(run: PowerRun, cuts: int) -> None:
 async def growth(run: PowerRun, cuts: int) -> None:
     """Cuts a fourth node at ever later stages of joining, sometimes along with all the others."""
     *founders, newcomer = run.create_nodes(4)
-    await run.start(*founders)
+    await _form(run, founders)
     for number in range(cuts):
         victims = [newcomer, *founders] if number % 3 == 1 else [newcomer]
         run.clients.start(founders, _LOAD)
@@ -80,7 +80,7 @@ async def trim(run: PowerRun, cuts: int) -> None:
     nodes = run.create_nodes(3)
     for node in nodes:
         node.alter("small-log-files")
-    await run.start(*nodes)
+    await _form(run, nodes)
     run.clients.start(nodes, Load(("box", "call"), pause_seconds=0.3))
     await until(
         lambda: all(file_contents.log_file_numbers(node.data)[0] > 1 for node in nodes),
@@ -100,6 +100,12 @@ async def finish(run: PowerRun, node: Node) -> None:
     await run.finish(node)
     await node.run_command("cluster", "wait", "--timeout", "100s", *node.admin_flags)
     await node.run_command("log", "verify", *node.admin_flags)
+
+
+async def _form(run: PowerRun, nodes: Sequence[Node]) -> None:
+    """Starts a new cluster. At-most-once steps need its leaders to have heard from every node."""
+    await run.start(*nodes)
+    await nodes[0].run_command("cluster", "wait", "--timeout", "100s", *nodes[0].admin_flags)
 
 
 def _choose_victims(run: PowerRun, number: int) -> list[Node]:
