@@ -305,6 +305,18 @@ class LmdbStore:
             )
         return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
 
+    def check_entries(self, lower: bytes, count: int) -> None:
+        """Reads ``count`` entries from ``lower`` on, to detect damage. This is thread-safe."""
+        with self._snapshots_lock:
+            if self._is_closing:
+                return
+            try:
+                with closing(RowReader(self._env)) as reader, closing(reader.scan(lower)) as rows:
+                    while reader.scanned_count < count - 1 and next(rows, None):
+                        pass
+            except _DAMAGE as error:
+                raise self._report_damage(error) from error
+
     def begin_backup(self) -> "LmdbBackup":
         """Opens a read transaction from which the store can be copied while writes continue.
 

@@ -15,6 +15,7 @@ from perdure.admin.maintenance.problem_types import (
     list_partitions,
 )
 from perdure.cluster.protocol.leadership import ReplicaState
+from perdure.core.errors import StoreUnreadable
 
 
 def backup_setting_problems(status: ClusterStatus) -> Iterator[Problem]:
@@ -57,12 +58,13 @@ def backup_problems(status: ClusterStatus) -> Iterator[Problem]:
         return
     yield from _of_delays(status, name)
     if findings.snapshot_failure is not None:
-        yield Problem(
-            Severity.WARNING,
-            failure,
+        advice = (
             "check the destination with `perdure doctor`. The node retries automatically; until "
-            "it succeeds, the logs are not trimmed and keep growing",
+            "it succeeds, the logs are not trimmed and keep growing"
         )
+        if StoreUnreadable.code in findings.snapshot_failure:
+            advice = "check the disk: damaged tables can't be backed up (see error STO0002)"
+        yield Problem(Severity.WARNING, failure, advice)
     halted = [
         part.partition
         for part in status.partitions

@@ -8,6 +8,7 @@ tests/simulation/harness/environment/table_backup.py.
 import os
 import shutil
 from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
 from pathlib import Path
 from typing import Protocol
 
@@ -84,10 +85,15 @@ class TableBackup(Protocol):
 
 
 class FolderImage:
-    """A ``TableImage`` backed by an LMDB file in a dedicated folder."""
+    """A ``TableImage`` backed by an LMDB file in a dedicated folder.
 
-    def __init__(self, folder: Path, meta: Meta) -> None:
+    If the file is damaged and so is the ``source`` that it was copied from, ``rows`` raises the
+    source's ``StoreUnreadable``. That names the right file, and makes a cluster replace it.
+    """
+
+    def __init__(self, folder: Path, meta: Meta, source: LmdbStore | None = None) -> None:
         self.meta = meta
+        self._source = source
         self._folder = folder
         self._file = (folder / TABLES_FILE).open("rb")
         self.size = (folder / TABLES_FILE).stat().st_size
@@ -96,7 +102,15 @@ class FolderImage:
         return os.pread(self._file.fileno(), size, offset)
 
     def rows(self, lower: bytes) -> Generator[Row]:
-        return read_rows(self._folder, lower)
+        try:
+            with closing(read_rows(self._folder, lower)) as rows:
+                for row in rows:
+                    lower = row[0]
+                    yield row
+        except SnapshotDamaged:
+            if self._source is not None:
+                self._source.check_entries(lower, 2)  # the last intact one, and the next
+            raise
 
     def discard(self) -> None:
         self._file.close()
@@ -111,6 +125,7 @@ class LmdbTableBackup:
     """
 
     def __init__(self, env: LmdbStore, scratch: Path) -> None:
+        self._env = env
         self._backup: LmdbBackup = env.begin_backup()
         self._scratch = scratch
         self.size = self._backup.copy_bytes
@@ -120,7 +135,8 @@ class LmdbTableBackup:
             shutil.rmtree(self._scratch, ignore_errors=True)
             self._scratch.mkdir(parents=True)
             self._backup.copy_to(self._scratch)
-            return FolderImage(self._scratch, read_meta(self._scratch, self._backup.entry_count))
+            meta = read_meta(self._scratch, self._backup.entry_count)
+            return FolderImage(self._scratch, meta, self._env)
         except BaseException:  # bulkhead: cleans up and raises the error again
             shutil.rmtree(self._scratch, ignore_errors=True)
             raise

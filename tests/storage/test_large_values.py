@@ -18,6 +18,7 @@ from perdure.core.errors import SnapshotDamaged, StoreUnreadable
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.snapshots.table_backup import FolderImage
 from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged, is_block, pack, unpack_if_small
 from perdure.storage.kv_store import LmdbStore, read_rows
 from perdure.storage.table_check import find_damage
@@ -178,3 +179,22 @@ def test_planted_text_is_found_at_the_end_of_a_large_value(
     _write(store, _JSON + text.encode())
     assert text.encode() not in (tmp_path / "data.mdb").read_bytes()
     assert files_with(text, tmp_path)
+
+
+@pytest.mark.parametrize("is_source_damaged", [True, False])
+def test_damaged_backup_copy_is_traced_to_its_source(tmp_path: Path, is_source_damaged) -> None:
+    source, copy = tmp_path / "source", tmp_path / "copy"
+    rows = [(b"\5a", b"1"), (b"\5b", b"2"), (_KEY, _RANDOM[:5000])]
+    for folder in (source, copy):
+        with closing(LmdbStore(folder)) as store:
+            store.commit([], [], rows, may_pack=True)
+        if folder == copy or is_source_damaged:
+            _flip_bit(folder, _RANDOM[4000:4040])
+    with closing(LmdbStore(source)) as store:
+        reported = []
+        store.on_damaged = reported.append
+        image = FolderImage(copy, None, store)
+        with pytest.raises(StoreUnreadable if is_source_damaged else SnapshotDamaged):
+            list(image.rows(b""))
+        image.discard()
+    assert len(reported) == is_source_damaged
