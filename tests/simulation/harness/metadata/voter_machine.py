@@ -307,7 +307,7 @@ class _Lock:
 # --- The outside world ----------------------------------------------------------------------------
 
 
-def _open_folder(path: Path) -> SimFolder:
+def _open_folder(path: Path, on_failure: object = None) -> SimFolder:
     return SimFolder(_process().machine, path.name)
 
 
