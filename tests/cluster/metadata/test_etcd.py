@@ -194,10 +194,12 @@ class QuietServer:
     async def _watch(self, _: object, context: Any) -> None:
         self.watches += 1
         self._begun.release()
+        # Like etcd, respond only to a request. If a response and the end of the call both overtake
+        # the request, grpc's client fails the write and then keeps a task forever.
+        await context.read()
         await context.write(pb.WatchResponse())
         if self._ends:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
-        await context.read()
         await context.read()  # blocks: the client sends no second message
 
     async def _range(self, _: object, __: object) -> Any:
