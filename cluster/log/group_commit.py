@@ -109,6 +109,7 @@ class WalWriter:
         self._before_flush: list[Callable[[], None]] = []
         self._after_sync: list[Callable[[], None]] = []
         self.is_full = False
+        self.on_checkpoint: Callable[[], None] = lambda: None  # called once one has been synced
 
     @property
     def staged_bytes(self) -> int:
@@ -249,6 +250,8 @@ class WalWriter:
         if self._is_failed:
             return  # a callback closed the writer
         self._update_averages(group, elapsed_ms)
+        if group[-1].frame.type == FrameType.CHECKPOINT:
+            self.on_checkpoint()
         if self._staged or self._is_scheduled:
             self._is_scheduled = False
             self.request_flush()

@@ -69,6 +69,8 @@ class SingleNodeRuntime(Runtime):
             await self.upgrade.load()
         self.disk_space.start(self.writer)
         await self._lead(recovery.takeovers)
+        # A file can be freed after both a flush and the next file's checkpoint, in either order.
+        self.writer.on_checkpoint = self.recycle
         self.recycle()
 
     def _replay(self) -> None:

@@ -5,16 +5,27 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 import pytest
+from msgspec.structs import replace
+from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.ports import SimStore
-from tests.simulation.harness.node.simulated_node import SimulatedNode
+from tests.simulation.harness.node.simulated_node import (
+    DAY_MS,
+    HEALED,
+    SIZES,
+    NodeLife,
+    SimulatedNode,
+)
 from tests.simulation.harness.seeds import batches, chosen, repeatable
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import PerdureError
+from perdure.core.ids import make_invocation_id
 from perdure.core.invariant import InvariantViolation
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import MessageApplied
+from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.state_machine import Origin, StateMachine
+from perdure.node.partition import processor
 from perdure.storage.wal_format import Frame
 
 SEEDS = chosen(share=2)
@@ -39,6 +50,31 @@ def test_seed_is_reproducible() -> None:
     seed = SEEDS[0]
     assert SimulatedNode(seed).run(lives=3) == SimulatedNode(seed).run(lives=3)
     assert SimulatedNode(seed).run(lives=3) != SimulatedNode(seed + 1).run(lives=3)
+
+
+def test_idle_node_frees_its_previous_log_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a thread syncs the log, the tables' last flush can precede the new file's checkpoint."""
+    monkeypatch.setattr(WalWriter, "_can_write_inline", lambda *_: False)
+    monkeypatch.setattr(processor, "MEMTABLE_FLUSH_INTERVAL_MS", 1)
+    world = SimulatedNode(1)
+
+    async def main(loop: SimLoop) -> None:
+        life = NodeLife(world, HEALED, loop)
+        await life.boot()
+        for number in range(12):
+            call = replace(
+                world.requests[0].command,
+                id=make_invocation_id(0, number),
+                execute_at_ms=life.clock.now_ms() + DAY_MS,
+                input=input_entry([], world.dice.randbytes(SIZES.file // 2)),
+            )
+            life.host.gateway.propose(call, 0, lambda _: None, lambda _: None)
+            await asyncio.sleep(5)
+            assert life.host.writer.wal.statistics().files == 1
+        assert life.host.writer.wal.statistics().bytes_written > SIZES.first_file + SIZES.file
+        await life.host.close()
+
+    run(1, main)
 
 
 @pytest.mark.long
