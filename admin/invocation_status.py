@@ -7,7 +7,7 @@ off depends on its session in the invoker.
 from typing import Literal, get_args
 
 from perdure.engine.tables.invocations import STATUS_OF, Invocation, Queued, Status
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 PublicStatus = Literal[
     "scheduled", "pending", "ready", "running", "backing-off", "suspended", "paused", "completed"

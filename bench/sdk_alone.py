@@ -14,7 +14,7 @@ import uvloop
 
 from bench.processes import BenchFailed
 from perdure.core.entropy import SystemEntropy
-from perdure.node.invoker.attempt_protocol import content_type_of
+from perdure.node.invoker.protocol.attempt_protocol import content_type_of
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import (

@@ -14,7 +14,7 @@ from pathlib import Path
 from bench.cpu_ratios import PLAIN, compare, measure
 from bench.loadgen import Generator, Load
 from bench.systems.restate_sdk import Perdure
-from perdure.cli.private_authority import issue, make_authority
+from perdure.cli.security.private_authority import issue, make_authority
 from perdure.core.clock import SystemClock
 
 RATIOS_MAX = {"with TLS": 1.25, "with an API key": 1.03}

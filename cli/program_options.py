@@ -11,9 +11,9 @@ import click
 from perdure.cli.completion import complete_file
 from perdure.cli.output import print_message, style
 from perdure.core.limits import HANDLER_PROCESSES_MAX
-from perdure.core.memory import parse_memory
+from perdure.core.processes.memory import parse_memory
+from perdure.core.processes.worker_options import WorkerOptions
 from perdure.core.structured_logging import logger
-from perdure.core.worker_options import WorkerOptions
 from perdure.node.config.enums import LogFormat
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE

@@ -1,1 +1,1 @@
-"""Foundations that all other packages use: ids, errors, limits, time, randomness and threads."""
+"""Foundations for all other packages: ids, errors, limits, time, randomness, threads, processes."""

@@ -20,8 +20,8 @@ from typing import Any
 
 import msgspec
 
-from perdure.core.child_process import describe_exit, start_child
-from perdure.core.hash_seed import HashSeed, to_environment
+from perdure.core.processes.child_process import describe_exit, start_child
+from perdure.core.processes.hash_seed import HashSeed, to_environment
 from perdure.embed.dev_process import (
     SERVE,
     STOP,
@@ -42,7 +42,7 @@ _TRACE_S = 0.2
 _STOP_S = 30.0
 _END_S = 1.0
 _MAIN = """
-from perdure.core.child_process import arm_lifeline
+from perdure.core.processes.child_process import arm_lifeline
 arm_lifeline()
 from perdure.embed.dev_process import main
 main({}, {})

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.core import hash_seed
 from perdure.core.errors import AddressInUse, DataDirectoryLocked, PerdureError
+from perdure.core.processes import hash_seed
 from perdure.embed.source_times import SourceTimes, is_installed
 from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config

@@ -7,10 +7,10 @@ import asyncio
 from contextlib import suppress
 
 from perdure.cluster.metadata.file_store import FOLDER, FileMetadata
-from perdure.core import hash_seed
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryDamaged
-from perdure.core.hash_seed import HashSeed
+from perdure.core.processes import hash_seed
+from perdure.core.processes.hash_seed import HashSeed
 from perdure.node.config.model import Config
 from perdure.node.workers.hash_seed_store import generate_seed, read_seed
 from perdure.storage.disk import OsDisk

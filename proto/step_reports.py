@@ -114,7 +114,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class TimedReport(StepReport, frozen=True):
     """The report for a step that has a timeout. Older releases read it as a ``StepReport``."""
 
-    # Only reserves the position that ``node/invoker/wakeups.py`` uses.
+    # Only reserves the position that ``node/invoker/protocol/wakeups.py`` uses.
     wake_index: int | None = None
     # The shorter of the ``timeout`` and ``stall_timeout`` of ``step``.
     timeout_ms: int = 0

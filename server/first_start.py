@@ -56,7 +56,7 @@ async def prepare_single_node(config: Config, on_progress: Callable[[str], None]
 
 def _restore(config: Config, on_progress: Callable[[str], None]) -> None:
     from perdure.node.runtime.restore_setup import SelectedIncrements, plan_restore
-    from perdure.node.snapshots.restore import Target, restore
+    from perdure.node.snapshots.restore.restore import Target, restore
 
     backup, takeover = plan_restore(config)
     document, folder = backup.document, config.base_dir / config.node_name

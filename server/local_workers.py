@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.core import hash_seed
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_options import WorkerOptions
-from perdure.core.worker_process import Show, WorkerFailed, WorkerProcess
+from perdure.core.processes import hash_seed
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_options import WorkerOptions
+from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
 
 if TYPE_CHECKING:
     from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo

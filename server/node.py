@@ -28,7 +28,7 @@ from perdure.server.startup import CoreComponents, Startup
 
 if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.admin.maintenance.node_components import NodeComponents
-    from perdure.core.worker_group import WorkerGroup
+    from perdure.core.processes.worker_group import WorkerGroup
     from perdure.server.administration import Administration
     from perdure.server.setup.workers import ConnectedPrograms
 

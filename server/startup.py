@@ -25,8 +25,8 @@ from perdure.node.config.model import Config
 from perdure.node.config.service_defaults import to_defaults
 from perdure.node.ingress.application import IngressApplication, IngressOptions
 from perdure.node.ingress.node_health import NodeHealth
-from perdure.node.invoker.discovery import Discovery
-from perdure.node.invoker.service_clients import ServiceClients, open_service_clients
+from perdure.node.invoker.clients.discovery import Discovery
+from perdure.node.invoker.clients.service_clients import ServiceClients, open_service_clients
 from perdure.node.node_storage import FolderStorage, open_metadata
 from perdure.node.partition.activity import Activity
 from perdure.node.partition.gateway import LocalPartition

@@ -4,7 +4,8 @@ A store reads and writes whole objects by key, and supports conditional writes a
 prefix. Calls are blocking and thread-safe. The other implementations are ``storage/s3_store.py``
 and ``storage/cloud_store.py``. tests/storage/test_object_store.py runs the same tests on each.
 
-Some S3-compatible stores ignore write conditions. node/snapshots/store_self_test.py detects them.
+Some S3-compatible stores ignore write conditions. node/snapshots/destination/store_self_test.py
+detects them.
 """
 
 import fcntl

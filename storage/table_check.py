@@ -12,7 +12,7 @@ from pathlib import Path
 
 import lmdb
 
-from perdure.core.child_process import arm_lifeline, start_child
+from perdure.core.processes.child_process import arm_lifeline, start_child
 from perdure.storage.blocks import BlockDamaged, is_block, unpack
 from perdure.storage.lmdb_lock import lock_file_in_memory
 

@@ -23,9 +23,9 @@ from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Seve
 from perdure.admin.maintenance.stalls import Stall, stall_problems
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.ruleset import ServicePause
-from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.missing_hosts import HostWait
-from perdure.node.invoker.session_statistics import is_incompatible, lacks_handler
+from perdure.node.invoker.scheduling.missing_hosts import HostWait
+from perdure.node.invoker.session.invocation_session import InvocationSession
+from perdure.node.invoker.session.session_statistics import is_incompatible, lacks_handler
 from perdure.proto.check_exchange import CheckReport
 
 _MESSAGE_CHARACTERS = 1_000

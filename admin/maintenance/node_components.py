@@ -20,7 +20,7 @@ from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.config.model import Config
 from perdure.node.ingress.application import IngressApplication
-from perdure.node.invoker.discovery import Discovery
+from perdure.node.invoker.clients.discovery import Discovery
 from perdure.node.partition.activity import Activity
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
@@ -31,7 +31,7 @@ from perdure.node.workers.connections import WorkerInfo
 from perdure.web.connection_pool import HttpClient
 
 if TYPE_CHECKING:
-    from perdure.core.worker_group import WorkerGroup
+    from perdure.core.processes.worker_group import WorkerGroup
     from perdure.node.snapshots.scheduler import SnapshotScheduler
     from perdure.node.tracing.export import Tracing
 

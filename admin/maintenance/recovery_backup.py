@@ -14,7 +14,7 @@ from perdure.core.errors import MembershipRefused, PerdureError
 from perdure.core.limits import RECOVERY_STORE_MS
 from perdure.core.task_supervisor import run_together
 from perdure.core.timestamps import format_time
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane

@@ -5,8 +5,8 @@ import os
 
 import msgspec
 
-from perdure.core.memory import resident_bytes
 from perdure.core.output_queue import count_dropped_lines
+from perdure.core.processes.memory import resident_bytes
 
 _DESCRIPTORS = "/dev/fd"
 

@@ -41,7 +41,7 @@ from perdure.engine.tables.journal import AttemptFailure, Event
 from perdure.engine.tables.keys import index_suffix, invocation_key
 from perdure.engine.tables.partition_store import TableId
 from perdure.engine.tables.pools import queue_of
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 SERVICE_TYPES = {
     HandlerKind.SERVICE: "service",

@@ -14,7 +14,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import QUERY_FLUSH_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.ruleset import Rule
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.partition.gateway import LocalPartition
 from perdure.storage.kv_store import Snapshot
 

@@ -21,7 +21,7 @@ from perdure.core.limits import QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
 from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.partition_store import TableId
 from perdure.engine.tables.ruleset import Rule
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 from perdure.storage.kv_store import Snapshot
 

@@ -9,8 +9,8 @@ from importlib import import_module
 from perdure.__main__ import main
 
 TIMERS_MS = {
-    ("writer", "SNAPSHOT_GRACE_MS"): 60_000,
-    ("writer", "SNAPSHOT_PRUNE_MS"): 30_000,
+    ("sets.writer", "SNAPSHOT_GRACE_MS"): 60_000,
+    ("sets.writer", "SNAPSHOT_PRUNE_MS"): 30_000,
     ("policy", "SNAPSHOT_ORPHAN_MS"): 240_000,
     ("scheduler", "OBJECT_STORE_TEST_MS"): 120_000,  # also how often orphans are collected
 }

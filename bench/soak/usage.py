@@ -21,7 +21,7 @@ from bench.footprint import MB, disk_mb, read_footprint
 from bench.soak.balancer import count_client_connections
 from bench.soak.growth import Sample
 from bench.soak.nodes import METRICS, PARTITIONS, S3, SoakCluster
-from perdure.node.snapshots.snapshot_format import manifest_key
+from perdure.node.snapshots.formats.snapshot_format import manifest_key
 
 _TIMEOUT_SECONDS = 3.0
 # The columns that add up all series of a metric, with their units.

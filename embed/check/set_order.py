@@ -14,8 +14,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from perdure.core.hash_seed import VARIABLE
 from perdure.core.import_path import python_path
+from perdure.core.processes.hash_seed import VARIABLE
 from perdure.proto.check import Finding
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.program import load_for_command

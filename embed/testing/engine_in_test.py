@@ -25,8 +25,8 @@ from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.config.model import Config, RetentionConfig, RetryConfig, WorkerConfig
-from perdure.node.invoker.journal_replay import read_replay
-from perdure.node.invoker.session_statistics import is_backing_off
+from perdure.node.invoker.protocol.journal_replay import read_replay
+from perdure.node.invoker.session.session_statistics import is_backing_off
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.registry.model import OnMaxAttempts
 from perdure.sdk.client.async_client import Client

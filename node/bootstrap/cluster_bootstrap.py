@@ -95,8 +95,8 @@ from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.restore_setup import SelectedIncrements, check_first_start, plan_restore
 from perdure.node.runtime.snapshot_setup import wait_for_store
 from perdure.node.runtime.upgrade_hold import oldest_version, place_hold
-from perdure.node.snapshots.restored_cluster import restored_registers
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.restore.restored_cluster import restored_registers
 from perdure.storage.data_directory import MEMBER_FOLDER, check_owner, check_promoted, read_marker
 from perdure.storage.disk import Disk, OsDisk
 

@@ -31,7 +31,7 @@ from perdure.core.errors import (
     PartitionUnavailable,
     PerdureError,
 )
-from perdure.core.hash_seed import HashSeed
+from perdure.core.processes.hash_seed import HashSeed
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.engine.commands.apply_version import STEP_OWNERS, WORKER_HEARTBEATS

@@ -55,7 +55,9 @@ from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
 from perdure.engine.tables.saga_handlers import is_saga_handler
-from perdure.node.invoker.attempt_protocol import (
+from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
+from perdure.node.invoker.new_code import offer_delay_ms
+from perdure.node.invoker.protocol.attempt_protocol import (
     Attempt,
     Failed,
     PermitRequest,
@@ -64,14 +66,12 @@ from perdure.node.invoker.attempt_protocol import (
     content_type_of,
     fail,
 )
-from perdure.node.invoker.capabilities import capabilities_of
-from perdure.node.invoker.command_validation import find_self_call
-from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
-from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
-from perdure.node.invoker.new_code import offer_delay_ms
-from perdure.node.invoker.publications import ReceivedPublication, confirm
+from perdure.node.invoker.protocol.capabilities import capabilities_of
+from perdure.node.invoker.protocol.command_validation import find_self_call
+from perdure.node.invoker.protocol.effect_batches import batches, can_wait, is_lone_sleep
+from perdure.node.invoker.protocol.publications import ReceivedPublication, confirm
+from perdure.node.invoker.protocol.start_message import pooled_frame, start_frame
 from perdure.node.invoker.retries import retry_after_ms
-from perdure.node.invoker.start_message import pooled_frame, start_frame
 from perdure.node.registry.callee import ParentResolver, Resolver
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.child_identity import Parent

@@ -15,16 +15,16 @@ from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Effect
 from perdure.engine.tables.invocations import FlowControl, Worker
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.attempt_protocol import Terminal
 from perdure.node.invoker.attempt_stats import AttemptStats
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters, QueuedStart
+from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiters, QueuedStart
+from perdure.node.invoker.capacity.poison_detection import PoisonDetector
+from perdure.node.invoker.capacity.receive_budget import ReceiveBudget
+from perdure.node.invoker.capacity.worker_slots import DeploymentSlots
 from perdure.node.invoker.long_journals import LongJournals
-from perdure.node.invoker.poison_detection import PoisonDetector
-from perdure.node.invoker.receive_budget import ReceiveBudget
+from perdure.node.invoker.protocol.attempt_protocol import Terminal
 from perdure.node.invoker.retries import RetryState
 from perdure.node.invoker.sticky_reviews import StickyReviews
 from perdure.node.invoker.waits import ReadWaits
-from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.callee import Resolver
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.model import Function
@@ -35,7 +35,7 @@ from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamListener
 
 if TYPE_CHECKING:
-    from perdure.node.invoker.lambda_caller import FunctionStream
+    from perdure.node.invoker.aws.lambda_caller import FunctionStream
 
 
 class Stream(Protocol):

@@ -26,19 +26,22 @@ from perdure.engine.tables.invoked_index import queue_name, split_queue
 from perdure.engine.tables.ruleset import find_pause
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.backlog import Backlog
-from perdure.node.invoker.batches import visit_in_batches
-from perdure.node.invoker.blocking_callers import BlockingCallers
-from perdure.node.invoker.delayed_failures import DelayedFailures
-from perdure.node.invoker.fair_queue import FairQueue, SlotPool
-from perdure.node.invoker.gone_hosts import GoneHosts
+from perdure.node.invoker.capacity.batches import visit_in_batches
+from perdure.node.invoker.capacity.fair_queue import FairQueue, SlotPool
 from perdure.node.invoker.interfaces import SessionPorts, Workers
-from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
-from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
-from perdure.node.invoker.queue_scan import QueueScan
+from perdure.node.invoker.protocol.step_starts import Reservations
 from perdure.node.invoker.retries import RetryState
-from perdure.node.invoker.session_states import AwaitingRate, Queued, Running
-from perdure.node.invoker.session_statistics import (
+from perdure.node.invoker.scheduling.backlog import Backlog
+from perdure.node.invoker.scheduling.blocking_callers import BlockingCallers
+from perdure.node.invoker.scheduling.delayed_failures import DelayedFailures
+from perdure.node.invoker.scheduling.missing_hosts import HostWait, MissingHosts
+from perdure.node.invoker.scheduling.queue_scan import QueueScan
+from perdure.node.invoker.scheduling.slot_reclaimer import SlotReclaimer
+from perdure.node.invoker.scheduling.stopping_workers import StoppingWorkers
+from perdure.node.invoker.session.gone_hosts import GoneHosts
+from perdure.node.invoker.session.invocation_session import NO_PIN, InvocationSession
+from perdure.node.invoker.session.session_states import AwaitingRate, Queued, Running
+from perdure.node.invoker.session.session_statistics import (
     is_backing_off,
     is_failing,
     is_held_back,
@@ -48,11 +51,8 @@ from perdure.node.invoker.session_statistics import (
     lacks_process,
     missing_host,
 )
-from perdure.node.invoker.slot_reclaimer import SlotReclaimer
-from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.step_starts import Reservations
-from perdure.node.invoker.stopping_workers import StoppingWorkers
-from perdure.node.invoker.unstarted import KnownStarts
+from perdure.node.invoker.session.step_owners import StepOwners
+from perdure.node.invoker.session.unstarted import KnownStarts
 from perdure.node.invoker.waits import Waits, read_waits
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
 

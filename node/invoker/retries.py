@@ -31,9 +31,9 @@ from perdure.engine.commands.effects import (
 from perdure.engine.hook_events import RETRYING
 from perdure.engine.tables.invocations import Failure, RunningSteps
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.invoker.attempt_stats import AttemptEnd
-from perdure.node.invoker.wakeups import with_wake_index
+from perdure.node.invoker.protocol.attempt_protocol import Behavior, Failed
+from perdure.node.invoker.protocol.wakeups import with_wake_index
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
 # An invocation releases its slots in scopes and pools for retry delays at least this long.

@@ -3,7 +3,7 @@
 For invocations in a scope, the ``BackOff`` effect stores long delays as timers in the tables. The
 invoker doesn't control these timers, so this module scans the queued invocations instead. An
 invocation's timer is fired early if the last attempt couldn't reach a suitable deployment, or if
-its handler has a notification to react to (see ``node/invoker/wakeups.py``).
+its handler has a notification to react to (see ``node/invoker/protocol/wakeups.py``).
 """
 
 from collections.abc import Callable
@@ -25,7 +25,7 @@ from perdure.engine.tables.invocations import Invocation, Queued, Status, split_
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
-from perdure.node.invoker.wakeups import has_unseen_notification, wake_index_of
+from perdure.node.invoker.protocol.wakeups import has_unseen_notification, wake_index_of
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
 _HELPED_BY_DEPLOYMENT = frozenset(

@@ -20,7 +20,7 @@ from perdure.engine.invocations.admission import expires_at_ms
 from perdure.engine.invocations.workflow_uses import group_in_latest_use, resolve_key
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.invoker.waits import Waits, merge_waits
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.pending_admissions import Waiter

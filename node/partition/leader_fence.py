@@ -19,7 +19,7 @@ from perdure.cluster.log.segment_log import SegmentLog
 from perdure.core.clock import Clock
 from perdure.core.limits import FENCE_FRESH_MS
 from perdure.core.task_supervisor import spawn_critical
-from perdure.node.invoker.concurrency_limiter import QueuedStart
+from perdure.node.invoker.capacity.concurrency_limiter import QueuedStart
 from perdure.node.partition.processor import Proposed
 
 # How often append times are sampled. A commit confirms leadership as of the sampled time.

@@ -9,7 +9,7 @@ from perdure.engine.tables.invocations import Paused
 from perdure.engine.tables.journal import EventKind
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.invocation_session import NEEDS_CORRECTION
+from perdure.node.invoker.session.invocation_session import NEEDS_CORRECTION
 
 
 def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:

@@ -120,7 +120,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     effective: Effective
     # If set, ``origin``, ``path_prefix`` and ``query`` are unused.
     function: Function | None = None
-    # True if the service uses perdure's SDK. See ``node/invoker/capabilities.py``.
+    # True if the service uses perdure's SDK. See ``node/invoker/protocol/capabilities.py``.
     is_perdure_sdk: bool = False
     # True if that SDK is too old to give each run its own identity. See ``proto/runs.py``.
     ignores_runs: bool = False

@@ -1,6 +1,7 @@
 """A sans-I/O implementation of the service discovery protocol.
 
-This module builds requests and interprets responses. ``node/invoker/discovery.py`` does the I/O.
+This module builds requests and interprets responses. ``node/invoker/clients/discovery.py`` does
+the I/O.
 """
 
 import re

@@ -40,7 +40,7 @@ from perdure.engine.commands.apply_version import VERSIONS, WAIT_LOOKUPS
 from perdure.engine.commands.commands import Command, Invoke, encode_command
 from perdure.engine.tables.invocations import Invoked, Result
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.invoker.waits import Waits, merge_waits
 from perdure.node.partition.gateway import (
     AdviseClient,

@@ -61,12 +61,12 @@ from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS, LogTrimmer, Trim
 from perdure.node.runtime.partition_replica import PartitionReplica, ReplicaPorts
 from perdure.node.runtime.table_comparison import TableComparer
 from perdure.node.runtime.table_transfer import TableServer
-from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
-from perdure.node.snapshots.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
-from perdure.node.snapshots.marks import Marks
-from perdure.node.snapshots.replacement_check import Replacement, ReplacementCheck
-from perdure.node.snapshots.snapshot_source import SnapshotSource
-from perdure.node.snapshots.writer import SnapshotWriter
+from perdure.node.snapshots.continuous.marks import Marks
+from perdure.node.snapshots.destination.replacement_check import Replacement, ReplacementCheck
+from perdure.node.snapshots.restore.snapshot_source import SnapshotSource
+from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
+from perdure.node.snapshots.sets.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
+from perdure.node.snapshots.sets.writer import SnapshotWriter
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.wal import Wal, WalIdentity
 from perdure.storage.wal_recovery import open_wal

@@ -16,8 +16,8 @@ from perdure.cluster.protocol.controller import controller
 from perdure.cluster.transport.deferred_responses import DeferredResponses
 from perdure.core.errors import PerdureError
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.snapshots.cluster_snapshot import SNAPSHOT_STORE_MS
-from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
+from perdure.node.snapshots.sets.cluster_snapshot import SNAPSHOT_STORE_MS
+from perdure.node.snapshots.sets.messages import ReplaceSnapshots, SnapshotsReplaced
 
 
 class ForcedSnapshots:

@@ -8,11 +8,11 @@ from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partit
 from perdure.core.limits import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from perdure.engine.commands.commands import Announce
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiters
+from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiters
+from perdure.node.invoker.capacity.receive_budget import ReceiveBudget
 from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.invoker.long_journals import LongJournals
-from perdure.node.invoker.receive_budget import ReceiveBudget
 from perdure.node.invoker.waits import ReadWaits
 from perdure.node.partition.failure_log import FailureLog
 from perdure.node.partition.gateway import LocalPartition

@@ -14,12 +14,12 @@ from perdure.core.structured_logging import logger
 from perdure.core.timestamps import format_time
 from perdure.node.config.model import Config
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.increment_format import Increment
-from perdure.node.snapshots.restore import Backup, check_members
-from perdure.node.snapshots.restore_loss import describe_gaps, open_tail, survey_loss
-from perdure.node.snapshots.restore_points import select_backup
-from perdure.node.snapshots.saved_registers import PORTS_CLOSED
-from perdure.node.snapshots.takeover import Takeover, plan_takeover, survey
+from perdure.node.snapshots.destination.takeover import Takeover, plan_takeover, survey
+from perdure.node.snapshots.formats.increment_format import Increment
+from perdure.node.snapshots.formats.saved_registers import PORTS_CLOSED
+from perdure.node.snapshots.restore.restore import Backup, check_members
+from perdure.node.snapshots.restore.restore_loss import describe_gaps, open_tail, survey_loss
+from perdure.node.snapshots.restore.restore_points import select_backup
 
 log = logger("cluster")
 

@@ -45,26 +45,33 @@ from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.modes import as_cluster
 from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
-from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
-from perdure.node.snapshots.generations import Generation, OwnGeneration, open_folder
-from perdure.node.snapshots.ownership import Ownership
-from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.recovered_generation import RecoveredGeneration
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
-from perdure.node.snapshots.run_history import Run, read_history, write_history
-from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, count_changes
-from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore, origin_store
-from perdure.node.snapshots.table_backup import (
+from perdure.node.snapshots.continuous.continuous_backup import (
+    ContinuousBackup,
+    ContinuousBackupPorts,
+)
+from perdure.node.snapshots.destination.generations import Generation, OwnGeneration, open_folder
+from perdure.node.snapshots.destination.ownership import Ownership
+from perdure.node.snapshots.destination.run_history import Run, read_history, write_history
+from perdure.node.snapshots.destination.takeover import Takeover, take_over
+from perdure.node.snapshots.formats.saved_registers import TAKEOVER_KEY, count_changes
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.table_backup import (
     ImagePart,
     LmdbTableBackup,
     TableBackup,
     UnpackedTables,
 )
-from perdure.node.snapshots.takeover import Takeover, take_over
-from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.restore.restored_cluster import RestoredFrom, read_origin
+from perdure.node.snapshots.restore.snapshot_source import (
+    SnapshotSource,
+    SnapshotStore,
+    origin_store,
+)
+from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
+from perdure.node.snapshots.sets.recovered_generation import RecoveredGeneration
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.cloud_store import CLOUD_SCHEMES, CloudStore
 from perdure.storage.data_directory import COPIES_FOLDER
 from perdure.storage.disk import Disk
@@ -75,9 +82,9 @@ from perdure.storage.s3_store import S3Options, S3Store
 
 if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's startup.
     from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime
-    from perdure.node.snapshots.cluster_backup import ClusterBackup
-    from perdure.node.snapshots.cluster_snapshot import ClusterSnapshots
-    from perdure.node.snapshots.replacement_check import Replacement
+    from perdure.node.snapshots.continuous.cluster_backup import ClusterBackup
+    from perdure.node.snapshots.destination.replacement_check import Replacement
+    from perdure.node.snapshots.sets.cluster_snapshot import ClusterSnapshots
 
 log = logger("snapshots")
 
@@ -448,7 +455,7 @@ class NodeSnapshots:
             return None
 
     async def _find_replacement(self) -> "Replacement | None":
-        from perdure.node.snapshots.replacement_check import Replacement
+        from perdure.node.snapshots.destination.replacement_check import Replacement
 
         url, successor = self._config.snapshots.destination or "", await self._find_successor()
         return Replacement(url, successor.number, successor.created_ms) if successor else None
@@ -511,7 +518,10 @@ class NodeSnapshots:
     def _make_cluster_backup(
         self, cluster: "ClusterRuntime", coordinator: "ClusterSnapshots", registers: Registers
     ) -> "ClusterBackup":
-        from perdure.node.snapshots.cluster_backup import ClusterBackup, ClusterBackupPorts
+        from perdure.node.snapshots.continuous.cluster_backup import (
+            ClusterBackup,
+            ClusterBackupPorts,
+        )
 
         context, store = self._context, self._store
         assert store is not None

@@ -29,7 +29,7 @@ from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition, propose_and_wait
 from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.snapshots.table_digest import TableDigest
+from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.storage.kv_store import Snapshot
 
 log = logger("partition")

@@ -1,7 +1,7 @@
 """Copies a partition's tables to a replica that can't catch up from the log.
 
-The source is a snapshot (``node/snapshots/snapshot_source.py``) or another node. A source node
-keeps running while it streams the rows of its last flush.
+The source is a snapshot (``node/snapshots/restore/snapshot_source.py``) or another node. A source
+node keeps running while it streams the rows of its last flush.
 
 The replica deletes its own rows first, and writes the applied LSN last. An interrupted copy
 therefore has no applied LSN, and can't be mistaken for a complete one. It has a marker row instead,
@@ -40,7 +40,7 @@ from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
 from perdure.storage.kv_store import KeyValueStore, MapFull
 
 if TYPE_CHECKING:  # only clusters transfer tables
-    from perdure.node.snapshots.snapshot_source import SnapshotSource
+    from perdure.node.snapshots.restore.snapshot_source import SnapshotSource
 
 log = logger("partition")
 

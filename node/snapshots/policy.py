@@ -18,7 +18,12 @@ from perdure.core.limits import (
     SNAPSHOT_ORPHAN_MS,
 )
 from perdure.core.retry import Backoff
-from perdure.node.snapshots.snapshot_format import Latest, Retained, SnapshotSet, parse_snapshot_key
+from perdure.node.snapshots.formats.snapshot_format import (
+    Latest,
+    Retained,
+    SnapshotSet,
+    parse_snapshot_key,
+)
 from perdure.storage.object_store import ListedObject
 
 # --- Scheduling -----------------------------------------------------------------------------------

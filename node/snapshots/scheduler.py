@@ -37,21 +37,26 @@ from perdure.core.invariant import invariant
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
-from perdure.node.snapshots.backup_health import BackupHealth, BackupHealthPorts
-from perdure.node.snapshots.backup_queue import Cut
-from perdure.node.snapshots.consistent_cut import take_cut
-from perdure.node.snapshots.continuous_backup import ContinuousBackup
-from perdure.node.snapshots.increment_format import LOG_PREFIX
-from perdure.node.snapshots.increment_pruning import (
-    PruningCursor,
-    delete_increments,
-    find_old_increments,
-    has_erased_data,
-    list_increments,
+from perdure.node.snapshots.continuous.backup_health import BackupHealth, BackupHealthPorts
+from perdure.node.snapshots.continuous.backup_queue import Cut
+from perdure.node.snapshots.continuous.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.destination.key_rotation import reencrypt_documents
+from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
+from perdure.node.snapshots.formats.log_tail import find_end, list_increments_from
+from perdure.node.snapshots.formats.saved_registers import (
+    ReadRegisters,
+    is_worth_saving,
+    registers_to_save,
 )
-from perdure.node.snapshots.key_rotation import reencrypt_documents
-from perdure.node.snapshots.log_tail import find_end, list_increments_from
-from perdure.node.snapshots.pin_keeper import PinKeeper
+from perdure.node.snapshots.formats.snapshot_files import list_set_names, read_set
+from perdure.node.snapshots.formats.snapshot_format import (
+    Predecessor,
+    SavedRegisters,
+    SetMember,
+    SnapshotSet,
+    latest_key,
+    pin_of,
+)
 from perdure.node.snapshots.policy import (
     RECENT_SETS_MIN,
     Progress,
@@ -61,25 +66,24 @@ from perdure.node.snapshots.policy import (
     newest_sets,
     series_of,
 )
-from perdure.node.snapshots.retention import OldSets
-from perdure.node.snapshots.saved_registers import ReadRegisters, is_worth_saving, registers_to_save
-from perdure.node.snapshots.set_lag import SetLag
-from perdure.node.snapshots.snapshot_files import list_set_names, read_set
-from perdure.node.snapshots.snapshot_format import (
-    Predecessor,
-    SavedRegisters,
-    SetMember,
-    SnapshotSet,
-    latest_key,
-    pin_of,
+from perdure.node.snapshots.pruning.increment_pruning import (
+    PruningCursor,
+    delete_increments,
+    find_old_increments,
+    has_erased_data,
+    list_increments,
 )
+from perdure.node.snapshots.pruning.retention import OldSets
+from perdure.node.snapshots.set_lag import SetLag
+from perdure.node.snapshots.sets.consistent_cut import take_cut
+from perdure.node.snapshots.sets.pin_keeper import PinKeeper
+from perdure.node.snapshots.sets.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 from perdure.node.snapshots.status import PeriodicStatistics, SnapshotStatistics
-from perdure.node.snapshots.writer import BUSY, SnapshotWriter, discard_images, pinned_by
 
 if TYPE_CHECKING:  # Only clusters load these modules.
-    from perdure.node.snapshots.cluster_backup import ClusterBackup
-    from perdure.node.snapshots.cluster_snapshot import ClusterSnapshots, Freeze
-    from perdure.node.snapshots.recovered_generation import RecoveredGeneration
+    from perdure.node.snapshots.continuous.cluster_backup import ClusterBackup
+    from perdure.node.snapshots.sets.cluster_snapshot import ClusterSnapshots, Freeze
+    from perdure.node.snapshots.sets.recovered_generation import RecoveredGeneration
 
 log = logger("snapshots")
 

@@ -6,8 +6,8 @@ at which there were none, and therefore errs on the high side.
 
 from collections.abc import Mapping
 
-from perdure.node.snapshots.saved_registers import is_worth_saving
-from perdure.node.snapshots.snapshot_format import SavedRegisters, SnapshotSet
+from perdure.node.snapshots.formats.saved_registers import is_worth_saving
+from perdure.node.snapshots.formats.snapshot_format import SavedRegisters, SnapshotSet
 
 
 class SetLag:

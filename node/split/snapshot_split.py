@@ -23,10 +23,9 @@ from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import ChildRow, Split, divide_rows
 from perdure.engine.tables.memtable import ROW_OVERHEAD_BYTES
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.snapshots.restore import check_members
-from perdure.node.snapshots.row_chunks import Row
-from perdure.node.snapshots.saved_registers import installation_register
-from perdure.node.snapshots.snapshot_files import (
+from perdure.node.snapshots.formats.row_chunks import Row
+from perdure.node.snapshots.formats.saved_registers import installation_register
+from perdure.node.snapshots.formats.snapshot_files import (
     SnapshotOwner,
     check_tables,
     chunk_ranges,
@@ -38,14 +37,14 @@ from perdure.node.snapshots.snapshot_files import (
     put_set,
     read_usable_manifest,
 )
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats.snapshot_format import (
     Manifest,
     SetMember,
     SnapshotSet,
     SplitSource,
     chunk_key,
 )
-from perdure.node.snapshots.table_backup import (
+from perdure.node.snapshots.formats.table_backup import (
     TABLES_FILE,
     FolderImage,
     ImagePart,
@@ -53,6 +52,7 @@ from perdure.node.snapshots.table_backup import (
     install_tables,
     read_meta,
 )
+from perdure.node.snapshots.restore.restore import check_members
 from perdure.node.streams.follower_split import divide_followers
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.madvise import release_mapped_pages

@@ -27,9 +27,9 @@ from perdure.core.errors import (
 from perdure.core.limits import REGISTER_REFRESH_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.snapshots.restore import partition_registers
-from perdure.node.snapshots.saved_registers import SPLIT_KEY
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.saved_registers import SPLIT_KEY
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.restore.restore import partition_registers
 from perdure.node.split import split_state as edits
 from perdure.node.split.split_state import Phase, SplitState, Stage, stage_of
 

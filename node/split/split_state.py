@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import MembershipRefused
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 
 # A coordinator that keeps crashing, perhaps because of the split, must not block calls forever.
 COORDINATOR_STARTS_MAX = 3

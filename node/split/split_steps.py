@@ -16,21 +16,21 @@ from perdure.core.failpoint import failpoint
 from perdure.node.config.model import Config
 from perdure.node.runtime.scrubber import SCRUB_FILES
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.generation_pruning import delete_abandoned
-from perdure.node.snapshots.generations import (
+from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
     folder_of,
     open_folder,
     read_generations,
     start_generation,
 )
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.snapshot_files import (
+from perdure.node.snapshots.formats.snapshot_files import (
     SnapshotOwner,
     install_snapshot,
     read_usable_manifest,
 )
-from perdure.node.snapshots.snapshot_format import Latest, SnapshotSet, encode, latest_key
+from perdure.node.snapshots.formats.snapshot_format import Latest, SnapshotSet, encode, latest_key
+from perdure.node.snapshots.pruning.generation_pruning import delete_abandoned
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.split.split_protocol import Progress
 from perdure.storage import wal
 from perdure.storage.data_directory import COPIES_FOLDER, PARTITIONS_FOLDER

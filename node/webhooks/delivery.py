@@ -29,7 +29,7 @@ from perdure.engine.tables.ruleset import Hook
 from perdure.node.builtin.call import Call, PauseInvocation, Reply, RetryLater, Send, TerminalError
 from perdure.node.builtin.services import Access, BuiltinHandler, BuiltinServices
 from perdure.node.config.model import Config
-from perdure.node.invoker.link_local import without_link_local
+from perdure.node.invoker.clients.link_local import without_link_local
 from perdure.node.invoker.retries import retry_after_ms
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.registry.model import Options, RetryOptions, ServiceType

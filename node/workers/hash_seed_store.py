@@ -8,9 +8,9 @@ import msgspec
 
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
-from perdure.core import hash_seed
 from perdure.core.entropy import Entropy
-from perdure.core.hash_seed import HASH_SEED_MAX, HashSeed
+from perdure.core.processes import hash_seed
+from perdure.core.processes.hash_seed import HASH_SEED_MAX, HashSeed
 
 KEY = "hash-seed"
 

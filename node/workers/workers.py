@@ -23,16 +23,16 @@ from perdure.core.limits import (
     STOP_GRACE_MS_MAX,
     WORKER_POLL_MS,
 )
-from perdure.core.process_identity import has_exited, pid_namespace
+from perdure.core.processes.process_identity import has_exited, pid_namespace
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.core.timer import Timer
 from perdure.engine.tables.invocations import Worker
-from perdure.node.invoker.concurrency_limiter import QueuedStart, WaitingStarts
+from perdure.node.invoker.capacity.concurrency_limiter import QueuedStart, WaitingStarts
+from perdure.node.invoker.capacity.poison_detection import IsolatedWorker, PoisonDetector
+from perdure.node.invoker.capacity.worker_slots import DeploymentSlots
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
-from perdure.node.invoker.poison_detection import IsolatedWorker, PoisonDetector
 from perdure.node.invoker.sticky_reviews import StickyReviews
-from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Catalogue, Route, locate
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
 from perdure.proto.sticky_work import STICKY_PATH

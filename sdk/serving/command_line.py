@@ -19,16 +19,17 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
-from perdure.core import hash_seed, structured_logging
-from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
+from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.limits import GC_THRESHOLDS, REPEATED_SIGNAL_MS, STEP_GRACE_MS
-from perdure.core.memory import parse_memory
 from perdure.core.output_queue import queue_stderr
-from perdure.core.supervisor_link import Report, SupervisorLink
+from perdure.core.processes import hash_seed
+from perdure.core.processes.child_process import arm_lifeline, reset_signals_in_forks
+from perdure.core.processes.memory import parse_memory
+from perdure.core.processes.supervisor_link import Report, SupervisorLink
+from perdure.core.processes.worker_options import WorkerOptions
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.core.variables import find_node_variables
-from perdure.core.worker_options import WorkerOptions
-from perdure.core.worker_process import WorkerFailed
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE, size_default_executor
@@ -44,7 +45,7 @@ from perdure.web.exchange import Exchange
 from perdure.web.upgrade import CA_FILE_VARIABLE
 
 if TYPE_CHECKING:
-    from perdure.core.worker_group import WorkerGroup
+    from perdure.core.processes.worker_group import WorkerGroup
 
 # The maximum number of concurrent requests per connection when workers share a port. A low limit
 # makes the server open more connections, which can be balanced more evenly across the workers.
@@ -338,7 +339,9 @@ def _worker_options(options: argparse.Namespace) -> WorkerOptions:
 
 
 def _make_group(options: argparse.Namespace) -> "WorkerGroup":
-    from perdure.core.worker_group import WorkerGroup  # only the supervisor needs these imports
+    from perdure.core.processes.worker_group import (
+        WorkerGroup,  # only the supervisor needs these imports
+    )
     from perdure.sdk.serving import workers
 
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]

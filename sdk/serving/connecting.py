@@ -24,7 +24,7 @@ import msgspec
 
 from perdure.core import limits
 from perdure.core.escaping import escape
-from perdure.core.process_identity import pid_namespace
+from perdure.core.processes.process_identity import pid_namespace
 from perdure.proto.supervision import IsolationRequest
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.serving.app import App

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 import msgspec
 
 from perdure.core import limits
-from perdure.core.child_process import describe_exit
-from perdure.core.supervisor_link import Report, SupervisorLink
-from perdure.core.worker_process import WorkerProcess
+from perdure.core.processes.child_process import describe_exit
+from perdure.core.processes.supervisor_link import Report, SupervisorLink
+from perdure.core.processes.worker_process import WorkerProcess
 from perdure.proto.supervision import IsolatedExit, IsolationRequest, RunningStep
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.steps.running import watch_running

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from perdure.core.clock import SystemClock
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Exchange
 from perdure.web.server import HttpServer

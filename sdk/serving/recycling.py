@@ -3,9 +3,9 @@
 import asyncio
 
 from perdure.core.limits import MIB
-from perdure.core.memory import resident_bytes
-from perdure.core.supervisor_link import request_replacement
-from perdure.core.worker_options import WorkerOptions
+from perdure.core.processes.memory import resident_bytes
+from perdure.core.processes.supervisor_link import request_replacement
+from perdure.core.processes.worker_options import WorkerOptions
 from perdure.sdk.serving.base_app import BaseApp
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.web.exchange import Exchange

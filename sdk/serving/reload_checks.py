@@ -11,7 +11,7 @@ from perdure.core.clock import Clock, SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.escaping import escape
 from perdure.core.limits import CHECK_POLL_MS, CHECK_WAIT_MS
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.proto.check import describe
 from perdure.proto.check_exchange import CheckReport, describe_coverage
 

@@ -27,10 +27,10 @@ from urllib.parse import urlencode
 import msgspec
 
 from perdure.core.limits import HANDLER_READY_MS
-from perdure.core.process_identity import pid_namespace
+from perdure.core.processes.process_identity import pid_namespace
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.core.structured_logging import logger
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_process import WorkerFailed
 from perdure.proto.check_exchange import CheckReport, worker_reference
 from perdure.sdk.serving.placement import HOSTNAME_VARIABLE
 from perdure.sdk.serving.reload_checks import (

@@ -12,11 +12,11 @@ from typing import Annotated
 
 import msgspec
 
-from perdure.core import hash_seed
-from perdure.core.child_process import describe_exit, start_child
 from perdure.core.escaping import escape
-from perdure.core.hash_seed import HASH_SEED_MAX, HashSeed
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes import hash_seed
+from perdure.core.processes.child_process import describe_exit, start_child
+from perdure.core.processes.hash_seed import HASH_SEED_MAX, HashSeed
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.sdk.serving.server_route import Refused, ServerRoute, is_from_ingress, refusal
 
 _PATH = "/perdure/connect/hash-seed"
@@ -29,7 +29,7 @@ _NO_SEED = (
 )
 _IMPORT_PROGRAM = """
 import os, sys
-from perdure.core.child_process import arm_lifeline
+from perdure.core.processes.child_process import arm_lifeline
 from perdure.sdk.serving.program import UnusableProgram, load_for_command
 arm_lifeline()
 try:

@@ -12,10 +12,10 @@ import stat
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from perdure.core.child_process import describe_exit
 from perdure.core.output_queue import OutputQueue
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_process import Show, WorkerFailed, WorkerProcess
+from perdure.core.processes.child_process import describe_exit
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
 
 _BACKLOG = 1024
 _PAUSE_S = 0.1  # the retry delay if a connection can't be accepted or handed over

@@ -14,7 +14,7 @@ from itertools import islice
 from types import MemberDescriptorType, TracebackType
 from typing import Any, NamedTuple
 
-from perdure.core.child_process import describe_exit
+from perdure.core.processes.child_process import describe_exit
 from perdure.sdk.errors import TerminalError, text_of
 
 

@@ -23,10 +23,10 @@ from importlib.util import module_from_spec, spec_from_file_location
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
+from perdure.core.processes.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.sdk import mistakes
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.propagation import set_variables

@@ -12,7 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from perdure.core.entropy import SystemEntropy
-from perdure.core.supervisor_link import request_replacement
+from perdure.core.processes.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import AttemptReport, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep

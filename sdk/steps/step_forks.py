@@ -21,9 +21,9 @@ from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, 
 from functools import partial
 from typing import Any
 
-from perdure.core.child_process import Lifeline, start_child
 from perdure.core.executor import start_thread
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
+from perdure.core.processes.child_process import Lifeline, start_child
 from perdure.sdk.mistakes import log_warning
 from perdure.sdk.runtime import shutdown
 from perdure.sdk.steps.import_leftovers import UnsafeToFork

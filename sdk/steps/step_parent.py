@@ -28,8 +28,8 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 
-from perdure.core.child_process import Child, arm_lifeline, fork_with_lifeline
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
+from perdure.core.processes.child_process import Child, arm_lifeline, fork_with_lifeline
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 from perdure.sdk.steps.descriptors import list_descriptors
 from perdure.sdk.steps.django_connections import close_connections

@@ -17,8 +17,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from perdure.core.child_process import Child, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
+from perdure.core.processes.child_process import Child, start_child
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.mistakes import find_ignored
 from perdure.sdk.runtime import shutdown

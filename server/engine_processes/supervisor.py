@@ -17,11 +17,11 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core import structured_logging
-from perdure.core.child_process import Child, fork_child
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import ENGINE_STOP_MS
 from perdure.core.output_queue import flush_output
+from perdure.core.processes.child_process import Child, fork_child
 from perdure.core.retry import RestartBackoff
 from perdure.node.config.model import Config
 from perdure.node.config.values import Address

@@ -12,7 +12,7 @@ from perdure.engine.tables.invocations import (
     Target,
 )
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 ME, OTHER = make_invocation_id(1, 1), make_invocation_id(2, 2)
 TARGET = Target("Cart", "pay", "4711", HandlerKind.EXCLUSIVE)

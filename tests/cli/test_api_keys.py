@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 from tests.cli.fake_admin_server import FakeAdminServer
 
 from perdure.cli.admin_client import AdminClient
-from perdure.cli.checks.api_keys import check_api_keys
-from perdure.cli.checks.findings import Level
+from perdure.cli.operations.diagnostics.api_keys import check_api_keys
+from perdure.cli.operations.diagnostics.findings import Level
 from perdure.core.clock import SystemClock
 
 

@@ -19,7 +19,7 @@ from tests.cli.terminal import Done, Terminal
 from tests.support.child_process import clean_environment
 
 from perdure.cli.admin_client import AdminClient
-from perdure.cli.auth import _remove_expired
+from perdure.cli.security.auth import _remove_expired
 from perdure.node.access.access_file import parse_access
 from perdure.node.access.keys import has_valid_checksum
 

@@ -4,7 +4,7 @@ import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
 
-from perdure.cli import node_changes
+from perdure.cli.operations import node_changes
 
 _AT = "/perdure/cluster/copies"
 

@@ -4,7 +4,7 @@ import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
 
-from perdure.cli import cluster_split
+from perdure.cli.operations import cluster_split
 
 _SPLIT = "/perdure/cluster/split"
 _SNAPSHOT = ("POST", "/perdure/snapshots")

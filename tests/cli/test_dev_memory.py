@@ -14,7 +14,7 @@ from perdure.core.limits import MIB
 def test_shared_memory_is_used_only_if_it_is_large_enough(
     free_mib: int, is_used: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dev = import_module("perdure.cli.dev")
+    dev = import_module("perdure.cli.development.dev")
     monkeypatch.setattr(dev, "_MEMORY", str(tmp_path))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_mib * MIB))
     assert dev._find_memory() == (str(tmp_path) if is_used else None)

@@ -23,10 +23,14 @@ from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
 from perdure.cli.admin_client import AdminClient
-from perdure.cli.checks import machine
-from perdure.cli.checks.certificates import check_certificates
-from perdure.cli.checks.cluster import check_clocks, check_cluster, check_program_versions
-from perdure.cli.checks.findings import Finding, Level
+from perdure.cli.operations.diagnostics import machine
+from perdure.cli.operations.diagnostics.certificates import check_certificates
+from perdure.cli.operations.diagnostics.cluster import (
+    check_clocks,
+    check_cluster,
+    check_program_versions,
+)
+from perdure.cli.operations.diagnostics.findings import Finding, Level
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy

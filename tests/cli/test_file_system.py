@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from perdure.cli.checks import file_system
-from perdure.cli.checks.file_system import check_file_system, file_system_of
-from perdure.cli.checks.findings import Level
+from perdure.cli.operations.diagnostics import file_system
+from perdure.cli.operations.diagnostics.file_system import check_file_system, file_system_of
+from perdure.cli.operations.diagnostics.findings import Level
 
 _MOUNTS = """\
 22 1 8:1 / / rw,relatime - ext4 /dev/sda1 rw

@@ -1,7 +1,7 @@
 """The attempts of steps on the command line."""
 
-from perdure.cli.invocation_timeline import Timeline
-from perdure.cli.invocation_watch import describe
+from perdure.cli.invocations.invocation_timeline import Timeline
+from perdure.cli.invocations.invocation_watch import describe
 
 
 def test_watch_shows_the_attempt_of_the_step_rather_than_the_invocation() -> None:

@@ -7,8 +7,15 @@ from tests.cli.terminal import Terminal
 from tests.support.polling import wait_for
 
 from perdure import App, Embedded, Service, Workflow, handler, promise, running, signal, step, sync
-from perdure.cli.debugging.session import Session
-from perdure.cli.debugging.subject import CannotDebug, Description, Link, Reason, Subject, Why
+from perdure.cli.development.debugging.session import Session
+from perdure.cli.development.debugging.subject import (
+    CannotDebug,
+    Description,
+    Link,
+    Reason,
+    Subject,
+    Why,
+)
 from perdure.sdk.serving.replay import Recording
 
 stores = Service("Stores")

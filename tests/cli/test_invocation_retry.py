@@ -19,7 +19,7 @@ def test_dry_run_sends_no_change_to_an_older_node(
 def test_batches_follow_the_order_of_the_node(
     terminal: Terminal, admin: FakeAdminServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.cli.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
+    monkeypatch.setattr("perdure.cli.invocations.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
     positions = [{"id": "inv_1", "rank": [2, 10]}, {"id": "inv_2", "rank": [2, 9]}]
     admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
     admin.documents["POST", "/internal/retries/positions"] = (200, {"positions": positions})
@@ -34,7 +34,7 @@ def test_batches_follow_the_order_of_the_node(
 def test_later_batch_does_not_overtake_a_compensating_call(
     terminal: Terminal, admin: FakeAdminServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.cli.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
+    monkeypatch.setattr("perdure.cli.invocations.invocation_retry.BATCH_INVOCATIONS_MAX", 1)
     positions = [{"id": f"inv_{age}", "rank": [2, age], "lock": "0a"} for age in (1, 2)]
     skip = {"invocation_id": "inv_1", "reason": "wait", "code": "compensating"}
     admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})

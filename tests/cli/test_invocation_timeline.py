@@ -5,8 +5,8 @@ import io
 from rich.console import Console
 
 from perdure.cli.admin_client import Document
-from perdure.cli.invocation_timeline import Timeline, time_ms
-from perdure.cli.invocation_watch import describe, render
+from perdure.cli.invocations.invocation_timeline import Timeline, time_ms
+from perdure.cli.invocations.invocation_watch import describe, render
 
 AT = "2026-01-02T03:04:0{}.000Z"
 

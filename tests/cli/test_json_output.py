@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from perdure.cli.invocations.streams import _Printer
 from perdure.cli.output import emit_json
-from perdure.cli.streams import _Printer
 from perdure.node.access.audit import AuditedRequest, Event, Head, seal
 
 TEXT = "Zoë 東京\x1b\x7f\\\x9b\u202e\u2028\U000e0041"

@@ -12,8 +12,9 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.node_process import node_words, running
 from tests.cli.terminal import Terminal
 
-from perdure.cli import cluster_wait, connecting, options
+from perdure.cli import connecting, options
 from perdure.cli.local_node import DEFAULT_PLACE
+from perdure.cli.operations import cluster_wait
 from perdure.cli.options import open_client
 from perdure.node.config.model import Config
 

@@ -20,8 +20,9 @@ from tests.cli.terminal import Done, Terminal
 from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.admin.invocation_status import ALIASES, STATUSES
-from perdure.cli import exit_codes, invocation_selection
+from perdure.cli import exit_codes
 from perdure.cli.admin_client import AdminClient, Document
+from perdure.cli.invocations import invocation_selection
 from perdure.core.status_words import SYNONYMS
 
 pytestmark = pytest.mark.slow
@@ -259,7 +260,9 @@ def test_invocations_that_finish_after_their_selection_are_not_failures(
     running, completed, purged = sent = [shop.send("/Greeter/wait") for _ in range(3)]
     assert shop.type("invocations", "kill", completed, purged, "--yes").code == 0
     assert shop.type("invocations", "purge", purged, "--yes").code == 0
-    monkeypatch.setattr("perdure.cli.invocation_selection.Selection.find", lambda *_: sent)
+    monkeypatch.setattr(
+        "perdure.cli.invocations.invocation_selection.Selection.find", lambda *_: sent
+    )
     done = shop.type("invocations", "cancel", "--service", "Greeter", "--yes", "--json")
     assert (done.code, done.json["succeeded"], done.json["failed"]) == (0, [running], [])
     assert done.json["finished"] == [completed, purged]

@@ -4,9 +4,9 @@ import click
 import pytest
 from tests.cli.terminal import Terminal
 
-from perdure.cli.dev import dev
-from perdure.cli.server import server
-from perdure.cli.up import up
+from perdure.cli.development.dev import dev
+from perdure.cli.running.server import server
+from perdure.cli.running.up import up
 from perdure.sdk.serving.command_line import _find_ignored, _parser
 
 

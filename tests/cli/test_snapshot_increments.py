@@ -23,11 +23,11 @@ from perdure.node.config.cluster_settings import ClusterConfig, EtcdConfig
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.restore_setup import plan_restore
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.generations import OwnGeneration
-from perdure.node.snapshots.restore import find_set
-from perdure.node.snapshots.saved_registers import TAKEOVER_KEY
-from perdure.node.snapshots.snapshot_format import ChainPosition
-from perdure.node.snapshots.takeover import Takeover, take_over
+from perdure.node.snapshots.destination.generations import OwnGeneration
+from perdure.node.snapshots.destination.takeover import Takeover, take_over
+from perdure.node.snapshots.formats.saved_registers import TAKEOVER_KEY
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition
+from perdure.node.snapshots.restore.restore import find_set
 from perdure.server.first_start import prepare_single_node
 from perdure.storage.data_directory import open_disk
 

@@ -8,9 +8,10 @@ from tests.cli.terminal import Terminal
 from tests.support.snapshot_sets import OWNER, add_member, make_set
 
 from perdure.core.entropy import SystemEntropy
-from perdure.node.snapshots import pins, snapshot_files
-from perdure.node.snapshots.key_rotation import INDEX, reencrypt_documents
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.destination.key_rotation import INDEX, reencrypt_documents
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.pruning import pins
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore
 

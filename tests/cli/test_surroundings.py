@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from perdure.cli.checks.findings import Level
-from perdure.cli.checks.machine import check_settings, is_container
+from perdure.cli.operations.diagnostics.findings import Level
+from perdure.cli.operations.diagnostics.machine import check_settings, is_container
 from perdure.node.config.resolution import resolve
 
 

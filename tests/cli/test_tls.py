@@ -18,9 +18,9 @@ from tests.support.ports import free_ports
 
 from perdure.cli import exit_codes
 from perdure.cli.admin_client import AdminClient
-from perdure.cli.checks.cluster import read_node_clock
+from perdure.cli.operations.diagnostics.cluster import read_node_clock
+from perdure.cli.running.up import welcome
 from perdure.cli.tls_trust import trusting, trusting_only
-from perdure.cli.up import welcome
 from perdure.core.errors import NodeUnreachable
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 from perdure.server.ready_info import ReadyInfo

@@ -9,12 +9,17 @@ import sys
 
 import pytest
 
-from perdure.core.child_process import arm_lifeline, describe_exit, is_shortage, start_child
+from perdure.core.processes.child_process import (
+    arm_lifeline,
+    describe_exit,
+    is_shortage,
+    start_child,
+)
 
 PYTHON = (sys.executable, "-c")
 PRELUDE = """
 import os, signal, subprocess, sys, time
-from perdure.core import child_process
+from perdure.core.processes import child_process
 if {has_watchdog}:
     child_process._F_SETSIG = None
 """

@@ -16,7 +16,7 @@ ROOTS = [str(Path(module.__file__).parents[1]) for module in (perdure, msgspec)]
 PARENT = f"""
 import sys
 sys.path += {ROOTS}
-from perdure.core.child_process import start_child
+from perdure.core.processes.child_process import start_child
 
 code = "import os, msgspec, perdure; print(os.environ['PYTHONPATH'])"
 sys.exit(start_child([sys.executable, "-P", "-c", code]).join())

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from perdure.core.memory import parse_memory
 from perdure.core.output_queue import OutputQueue
+from perdure.core.processes.memory import parse_memory
 
 
 @pytest.mark.parametrize("is_blocking", [True, False])

@@ -10,18 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from perdure.core import limits, worker_process
+from perdure.core import limits
 from perdure.core.clock import SystemClock
-from perdure.core.supervisor_link import request_replacement
-from perdure.core.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes import worker_process
+from perdure.core.processes.supervisor_link import request_replacement
+from perdure.core.processes.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
+from perdure.core.processes.worker_process import WorkerFailed
 
 pytestmark = pytest.mark.slow
 
 # SIGUSR1 makes it ask for a replacement. It drains for as long as the file `busy` exists.
 WORKER = """
 import asyncio, os, signal, sys, threading
-from perdure.core.supervisor_link import Report, SupervisorLink, request_replacement
+from perdure.core.processes.supervisor_link import Report, SupervisorLink, request_replacement
 
 async def main():
     link = SupervisorLink(int(sys.argv[2]))
@@ -144,7 +145,7 @@ def test_recycling_waits_while_too_many_workers_drain(
         (tmp_path / "busy").unlink()
         await recycling
 
-    monkeypatch.setattr("perdure.core.worker_group.HANDLER_DRAINING_MAX", 1)
+    monkeypatch.setattr("perdure.core.processes.worker_group.HANDLER_DRAINING_MAX", 1)
     run(tmp_path, scenario)
 
 

@@ -21,8 +21,8 @@ from perdure import (
     state,
     step,
 )
-from perdure.cli import invocation_retry
 from perdure.cli.admin_client import AdminClient, AdminResponse
+from perdure.cli.invocations import invocation_retry
 from perdure.engine.invocations import children
 from perdure.sdk.steps.step_options import DeclaredSteps
 

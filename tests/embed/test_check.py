@@ -17,7 +17,7 @@ from perdure import App, Client, Embedded, Service, awakeable, step
 from perdure.admin.api.invocations import replay
 from perdure.embed.check.interfaces import find_changes, find_refusal
 from perdure.embed.check.journals import load
-from perdure.node.invoker import journal_replay
+from perdure.node.invoker.protocol import journal_replay
 from perdure.sdk.serving.check.narrowing import find_narrowing
 from perdure.sdk.serving.replay import Recording, check_replay
 from perdure.testing import Durable, ReplayDiffers

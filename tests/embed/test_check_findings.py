@@ -10,12 +10,12 @@ from tests.support.edited_shop import BODY, EDITS, KEPT, load_release
 
 from perdure import App
 from perdure.admin.api.objects import state_scan
-from perdure.cli.check_report import Report, show_summary
+from perdure.cli.development.check_report import Report, show_summary
 from perdure.embed.check.interfaces import find_changes, find_dropped_services
 from perdure.embed.check.leftovers import RunningCode, find_leftovers, find_running_code
 from perdure.embed.check.server_check import check_server
 from perdure.embed.check.set_order import find_suspects
-from perdure.node.invoker import check_items
+from perdure.node.invoker.protocol import check_items
 from perdure.node.registry.versions import PROGRAM
 from perdure.proto.check import describe
 from perdure.sdk.api.middleware import around_handlers

@@ -20,9 +20,14 @@ from tests.cli.terminal import Terminal
 from tests.support.polling import until
 
 from perdure import App, Embedded, Service, create_step_table
-from perdure.cli import check_seeds, debug
-from perdure.cli.debugging.session import Session
-from perdure.cli.debugging.subject import CannotDebug, Description, Subject, read_subject
+from perdure.cli.development import check_seeds, debug
+from perdure.cli.development.debugging.session import Session
+from perdure.cli.development.debugging.subject import (
+    CannotDebug,
+    Description,
+    Subject,
+    read_subject,
+)
 from perdure.embed.check import journals
 from perdure.sdk.protocol import wire
 from perdure.sdk.serialization.payloads import ENCRYPTED

@@ -14,8 +14,8 @@ import pytest
 
 import perdure
 from perdure import App, Attempt, Object, Service, TerminalError, handler, step, sync
-from perdure.cli.debugging.session import Session
-from perdure.cli.debugging.subject import Description, Subject
+from perdure.cli.development.debugging.session import Session
+from perdure.cli.development.debugging.subject import Description, Subject
 from perdure.core.clock import SystemClock
 from perdure.embed.check.fetching import fetch_frames, to_recording
 from perdure.embed.check.leftovers import RunningCode, find_leftovers

@@ -10,8 +10,8 @@ import pytest
 
 from perdure import Retry, RetryLater, Service, current_step, step
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.session_statistics import is_backing_off
+from perdure.node.invoker.session.invocation_session import InvocationSession
+from perdure.node.invoker.session.session_statistics import is_backing_off
 from perdure.node.workers.workers import Workers
 from perdure.sdk.runtime import retry_delays
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt

@@ -18,7 +18,7 @@ from perdure.engine.commands.commands import Effects, decode_command
 from perdure.engine.commands.effects import Effect
 from perdure.engine.state_machine import Origin
 from perdure.engine.tables.table_rows import TableId
-from perdure.node.snapshots.table_digest import normalize_row
+from perdure.node.snapshots.formats.table_digest import normalize_row
 
 _NEWEST = max(RECORDINGS, key=lambda path: [int(n) for n in path.name.split(".") if n.isdecimal()])
 

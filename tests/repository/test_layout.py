@@ -26,7 +26,7 @@ FORMER_NAMES = {
 # functions and for type checking count. Before adding one, try passing a part what it needs.
 CYCLES = [
     # These are one state machine: the session consults its parts, which read or change its state.
-    ("node.invoker", "failure_facts invocation_session placement session_statistics"),
+    ("node.invoker.session", "failure_facts invocation_session placement session_statistics"),
     # A handler creates calls that refer to it, and an object has fields that are bound to it.
     (
         "sdk.api",

@@ -70,7 +70,7 @@ def test_process_with_mark(durable, caplog):
 """
 PARENT = """
 import sys
-from perdure.core.child_process import start_child
+from perdure.core.processes.child_process import start_child
 
 program = "from perdure import Retry; Retry(first=9, longest=2)"
 sys.exit(start_child([sys.executable, "-c", program]).join())

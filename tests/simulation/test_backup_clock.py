@@ -21,10 +21,10 @@ from perdure.node.config.model import ClusterConfig, Config, SnapshotsConfig
 from perdure.node.runtime import snapshot_setup
 from perdure.node.runtime.cluster_runtime import identity_of
 from perdure.node.runtime.snapshot_setup import NodeSnapshots, SnapshotContext
-from perdure.node.snapshots import repository
-from perdure.node.snapshots.log_replay import trace
-from perdure.node.snapshots.log_tail import Tail
-from perdure.node.snapshots.restore_points import select_backup
+from perdure.node.snapshots.formats.log_tail import Tail
+from perdure.node.snapshots.restore.log_replay import trace
+from perdure.node.snapshots.restore.restore_points import select_backup
+from perdure.node.snapshots.sets import repository
 
 pytestmark = pytest.mark.slow
 

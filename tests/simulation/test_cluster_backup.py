@@ -19,12 +19,12 @@ from tests.simulation.harness.node.simulated_node import Violation
 from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
 
 from perdure.admin.api.cluster.snapshots import get_snapshots
-from perdure.cli.snapshots import _find_requested
+from perdure.cli.operations.snapshots import _find_requested
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.engine.commands.apply_version import CLUSTER_BACKUP
-from perdure.node.snapshots import log_ranges, marks
-from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
+from perdure.node.snapshots.continuous import log_ranges, marks
+from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
 
 pytestmark = pytest.mark.slow
 INCOMPLETE = "snapshots.backup.incomplete"

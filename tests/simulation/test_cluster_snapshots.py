@@ -12,8 +12,8 @@ from tests.simulation.harness.node.simulated_node import Violation
 from tests.simulation.harness.seeds import batches, chosen, repeatable
 
 from perdure.core.invariant import InvariantViolation
-from perdure.node.snapshots.cluster_barrier import SnapshotBarrier, _Cut
-from perdure.node.snapshots.consistent_cut import MessageCounters
+from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier, _Cut
+from perdure.node.snapshots.sets.consistent_cut import MessageCounters
 
 
 def run_seed(seed: int) -> Counter[str]:
@@ -72,7 +72,7 @@ def test_inconsistent_cluster_snapshots_are_noticed(monkeypatch: pytest.MonkeyPa
     """If partitions aren't paused at the same time, the set loses or repeats messages."""
     monkeypatch.setattr(SnapshotBarrier, "_pause", _skip_pause)
     monkeypatch.setattr(SnapshotBarrier, "_freeze", _freeze_when_it_suits)
-    monkeypatch.setattr("perdure.node.snapshots.cluster_snapshot.check_cut", _check_nothing)
+    monkeypatch.setattr("perdure.node.snapshots.sets.cluster_snapshot.check_cut", _check_nothing)
     for seed in range(40, 80):
         try:
             run_seed(seed)

@@ -23,7 +23,7 @@ from perdure.engine.commands.actions import Accepted, Existing
 from perdure.engine.tables.invocations import HandlerKind, Result, Status, Target
 from perdure.node.partition.gateway import find_invocation
 from perdure.node.partition.processor import Processor
-from perdure.node.snapshots.consistent_cut import check_cut, read_counters
+from perdure.node.snapshots.sets.consistent_cut import check_cut, read_counters
 
 GO = Target("Worker", "go", None, HandlerKind.SERVICE)
 KEY_OF = {int(partition_of(key_partition_key(key), PARTITIONS)): key for key in KEYS}

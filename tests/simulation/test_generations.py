@@ -19,12 +19,12 @@ from tests.simulation.harness.seeds import chosen, repeatable
 from tests.support.snapshot_generations import FIRST, SECOND, THIRD, save_set
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
-from perdure.node.snapshots.generation_pruning import prune_erased
-from perdure.node.snapshots.generations import OwnGeneration, read_generations
-from perdure.node.snapshots.restore import find_backup
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import manifest_key
-from perdure.node.snapshots.takeover import plan_takeover, survey, take_over
+from perdure.node.snapshots.destination.generations import OwnGeneration, read_generations
+from perdure.node.snapshots.destination.takeover import plan_takeover, survey, take_over
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import manifest_key
+from perdure.node.snapshots.pruning.generation_pruning import prune_erased
+from perdure.node.snapshots.restore.restore import find_backup
 from perdure.storage.object_store import Contended
 
 _NODES = 3

@@ -60,7 +60,7 @@ def test_invocation_that_is_not_cancelled_keeps_waiting() -> None:
 
 
 def test_whole_queue_is_scanned(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("perdure.node.invoker.queue_scan._PAGE_COUNT", 2)
+    monkeypatch.setattr("perdure.node.invoker.scheduling.queue_scan._PAGE_COUNT", 2)
     ledger = play(story(Start(copies=6), Bulk("cancel", after=12)))
     assert [record.has_incomplete_saga for record in ledger.at_end.values()] == [True] * 7
 

@@ -13,7 +13,7 @@ from tests.simulation.harness.product.single_node import SingleNode
 
 from perdure import App, Object, Pool, Service, TerminalError, handler, step
 from perdure.engine.pools import late_starts
-from perdure.node.invoker.start_checks import ANSWER_MS_MAX
+from perdure.node.invoker.session.start_checks import ANSWER_MS_MAX
 
 pytestmark = pytest.mark.slow
 

@@ -58,7 +58,9 @@ def test_inconsistent_snapshots_are_noticed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """If partitions aren't paused at the same time, the set loses or repeats messages."""
-    monkeypatch.setattr("perdure.node.snapshots.consistent_cut.all_called", _one_after_the_other)
+    monkeypatch.setattr(
+        "perdure.node.snapshots.sets.consistent_cut.all_called", _one_after_the_other
+    )
     for seed in range(100):
         try:
             NodeWithSnapshots(seed).run(lives=3)

@@ -24,8 +24,8 @@ from tests.simulation.harness.product.scenario import (
 )
 from tests.simulation.harness.product.simulation import simulate
 
-from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.session.invocation_session import InvocationSession
+from perdure.node.invoker.session.step_owners import StepOwners
 
 
 def play(*stories: Story, deploys: tuple[Deploy, ...] = (), seed: int = 0) -> Ledger:

@@ -13,7 +13,7 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 from tests.simulation.harness.leadership.large_cluster import simulate
 
 from perdure.core.errors import PerdureError
-from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
+from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
 
 
 class UnscheduledCluster(ClusterWithSnapshots):

@@ -15,7 +15,7 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.invariant import InvariantViolation
-from perdure.node.snapshots.restore import find_set, verify_set
+from perdure.node.snapshots.restore.restore import find_set, verify_set
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 

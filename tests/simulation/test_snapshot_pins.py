@@ -19,9 +19,9 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS
 from tests.simulation.harness.seeds import repeatable
 
 from perdure.core.errors import PerdureError
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.snapshot_files import read_set
-from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.snapshot_files import read_set
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.restore.restore import verify_set
 
 
 class ClusterWithPins(ClusterWithSnapshots):

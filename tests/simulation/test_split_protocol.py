@@ -19,8 +19,8 @@ from tests.simulation.harness.environment.loop import SimLoop, run
 from perdure.cluster.metadata.register_store import CasOutcome, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta, NodeMeta
 from perdure.core.errors import MembershipRefused, MetadataUnavailable, SnapshotDamaged
-from perdure.node.snapshots.saved_registers import SPLIT_KEY
-from perdure.node.snapshots.snapshot_format import Retained, SetMember, SnapshotSet
+from perdure.node.snapshots.formats.saved_registers import SPLIT_KEY
+from perdure.node.snapshots.formats.snapshot_format import Retained, SetMember, SnapshotSet
 from perdure.node.split import split_state
 from perdure.node.split.split_protocol import Progress, SplitParticipant
 from perdure.node.split.split_state import Phase, SplitState, stage_of

@@ -1,7 +1,7 @@
 """No step's process outlives its worker.
 
-The kernel enforces this (core/child_process.py), so a simulation would only check its own model.
-These tests use real processes instead.
+The kernel enforces this (core/processes/child_process.py), so a simulation would only check its
+own model. These tests use real processes instead.
 """
 
 import os
@@ -42,7 +42,7 @@ if __name__ == "__main__":
     asyncio.run(main())
 """
 _WITHOUT_LIFELINE = """
-from perdure.core import child_process
+from perdure.core.processes import child_process
 child_process._kill_on_hangup = lambda end, group: True
 """
 

@@ -20,7 +20,7 @@ from perdure.core.ids import make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Cancel, Invoke, Kill
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
-from perdure.node.invoker import worker_slots
+from perdure.node.invoker.capacity import worker_slots
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.workers.workers import Workers
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt

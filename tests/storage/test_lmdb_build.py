@@ -9,8 +9,8 @@ import lmdb
 import pytest
 
 from perdure import Embedded, Service
-from perdure.cli.checks.findings import Level
-from perdure.cli.checks.lmdb_build import check_lmdb
+from perdure.cli.operations.diagnostics.findings import Level
+from perdure.cli.operations.diagnostics.lmdb_build import check_lmdb
 from perdure.core.errors import UnsupportedLmdb
 
 shop = Service("Shop")

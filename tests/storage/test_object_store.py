@@ -31,7 +31,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.executor import PoolExecutor
 from perdure.core.limits import OBJECT_WHOLE_BYTES_MAX
-from perdure.node.snapshots.store_self_test import StoreSelfTest
+from perdure.node.snapshots.destination.store_self_test import StoreSelfTest
 from perdure.storage import s3_store
 from perdure.storage.disk import OsFile
 from perdure.storage.encrypted_store import SealedStore

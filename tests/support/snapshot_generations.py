@@ -1,8 +1,17 @@
 """Successive clusters that share a snapshot destination, each restored from an earlier one."""
 
-from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, put_manifest, put_set
-from perdure.node.snapshots.snapshot_format import Manifest, SetMember, SnapshotSet
+from perdure.node.snapshots.destination.generations import (
+    OwnGeneration,
+    read_generations,
+    start_generation,
+)
+from perdure.node.snapshots.formats.snapshot_files import (
+    SnapshotOwner,
+    claim_prefix,
+    put_manifest,
+    put_set,
+)
+from perdure.node.snapshots.formats.snapshot_format import Manifest, SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
 
 FIRST, SECOND, THIRD = (

@@ -4,11 +4,11 @@ from pathlib import Path
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.engine.tables.partition_store import PartitionStore, TableId
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.saved_registers import LEFT_OUT, registers_to_save
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, chunk_key
-from perdure.node.snapshots.table_backup import LmdbTableBackup
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.saved_registers import LEFT_OUT, registers_to_save
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import SetMember, SnapshotSet, chunk_key
+from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 

@@ -10,15 +10,15 @@ from perdure.engine.commands.commands import PatchState, encode_command
 from perdure.engine.objects import state_entries
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.snapshots.increment_format import (
+from perdure.node.snapshots.formats.increment_format import (
     AppliedRecord,
     Increment,
     chain_name,
     encode_increment,
     increment_key,
 )
-from perdure.node.snapshots.snapshot_files import claim_prefix, put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition
+from perdure.node.snapshots.formats.snapshot_files import claim_prefix, put_set
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import ObjectStore
 

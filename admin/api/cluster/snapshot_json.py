@@ -6,8 +6,8 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
-from perdure.node.snapshots import snapshot_format
-from perdure.node.snapshots.snapshot_format import Pin, PinKind, pin_of
+from perdure.node.snapshots.formats import snapshot_format
+from perdure.node.snapshots.formats.snapshot_format import Pin, PinKind, pin_of
 
 
 class PartitionSnapshot(msgspec.Struct):

@@ -16,7 +16,7 @@ from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.node.access.permissions import Permission
-from perdure.node.snapshots import snapshot_format
+from perdure.node.snapshots.formats import snapshot_format
 from perdure.node.snapshots.status import NO_DESTINATION
 
 if TYPE_CHECKING:

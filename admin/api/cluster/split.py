@@ -11,7 +11,7 @@ from perdure.core.errors import BadRequest, MembershipRefused, SnapshotsUnavaila
 from perdure.core.limits import PARTITIONS_MAX
 from perdure.engine.commands.apply_version import SPLITS_IN_PLACE
 from perdure.node.access.permissions import Permission
-from perdure.node.snapshots.saved_registers import SPLIT_KEY
+from perdure.node.snapshots.formats.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.status import NO_DESTINATION
 from perdure.node.split import split_state
 from perdure.node.split.split_protocol import read_members, read_split

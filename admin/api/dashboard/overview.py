@@ -66,7 +66,7 @@ from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
 
 # The maximum number of lock holders that are checked for deadlocks.

@@ -47,7 +47,7 @@ async def reload_workers(context: Context, request: Request) -> ReloadedWorkers:
             "this node has no workers to reload. `perdure dev` reloads when you save a file. For "
             "`perdure run --connect`, run `perdure reload` in its directory, as the same user"
         )
-    from perdure.core.worker_process import WorkerFailed
+    from perdure.core.processes.worker_process import WorkerFailed
 
     try:
         reloaded = ReloadedWorkers(*await group.reload(timeout_s))

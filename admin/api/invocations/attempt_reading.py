@@ -26,7 +26,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import completion_suffix
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.partition.invocation_phases import InvocationTimeline
 from perdure.proto.frames import MessageType
 from perdure.proto.journal_commands import decode_entry

@@ -7,7 +7,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.engine.tables.invocations import Progress
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 
 class DeploymentMove(msgspec.Struct, kw_only=True):

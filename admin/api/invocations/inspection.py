@@ -31,7 +31,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.node.access.caller import ANONYMOUS
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.journal_replay import read_replay
+from perdure.node.invoker.protocol.journal_replay import read_replay
 from perdure.node.registry.discovery_protocol import (
     HTTP_1,
     DiscoveryResponse,

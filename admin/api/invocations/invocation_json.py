@@ -35,8 +35,8 @@ from perdure.engine.tables.invocations import (
     Suspended,
 )
 from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
-from perdure.node.invoker.session_statistics import SessionStatistics
-from perdure.node.invoker.step_starts import read_mark
+from perdure.node.invoker.protocol.step_starts import read_mark
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.proto import service_pb2 as pb
 from perdure.proto import step_errors
 from perdure.proto.frames import is_command

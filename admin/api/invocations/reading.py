@@ -57,7 +57,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import home_key
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 # How many journal entries are searched for awaited commands, in lists and in the detail view.
 ENTRIES_LISTED, ENTRIES_SHOWN = 16, 1_000

@@ -7,8 +7,8 @@ from perdure.admin.api.http.requests import Request, Response, parse_invocation
 from perdure.admin.api.http.routes import Success
 from perdure.core.ids import partition_key_of
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.journal_replay import read_replay
-from perdure.node.invoker.session_statistics import find_idle_wait
+from perdure.node.invoker.protocol.journal_replay import read_replay
+from perdure.node.invoker.session.session_statistics import find_idle_wait
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 
 _MEDIA_TYPE = "application/vnd.restate.invocation.v{}"

@@ -48,8 +48,8 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
 from perdure.engine.tables.pools import is_shared
 from perdure.engine.tables.ruleset import ServicePause, find_pause
-from perdure.node.invoker.retry_permits import AwaitedPermit
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.retry_permits import AwaitedPermit
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.proto.step_reports import StepReport
 
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")

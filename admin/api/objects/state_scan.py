@@ -14,7 +14,7 @@ from perdure.admin.api.http.table_scan import store_of
 from perdure.core.errors import BadRequest
 from perdure.core.limits import ADMIN_FORWARD_BYTES_MAX
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.check_items import read_state
+from perdure.node.invoker.protocol.check_items import read_state
 
 VALUE_BYTES_MAX = ADMIN_FORWARD_BYTES_MAX // 2  # leaves room for base64 in a forwarded response
 AFTER = parameters.text("after", "The `next_after` value from the previous page.")

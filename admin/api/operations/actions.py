@@ -84,7 +84,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.session_statistics import (
+from perdure.node.invoker.session.session_statistics import (
     is_backing_off,
     is_incompatible,
 )

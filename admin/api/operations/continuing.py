@@ -18,7 +18,7 @@ from perdure.admin.api.rerun_safety.rerun_points import Cut
 from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of
-from perdure.node.invoker.rerun_state import has_stale_reads
+from perdure.node.invoker.protocol.rerun_state import has_stale_reads
 
 Submit = Callable[[Context, Iterable[str], RetryOptions], Awaitable[list[RetryVerdict]]]
 

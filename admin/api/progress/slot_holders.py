@@ -18,7 +18,7 @@ from perdure.admin.api.invocations.running_steps import report_of
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.pools import innermost_pools, path_of
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.session.invocation_session import InvocationSession
 
 # Each node lists only its most recently active holders, which are the least likely to be hung.
 _EXAMPLES_MAX = 8

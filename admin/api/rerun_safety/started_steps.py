@@ -16,7 +16,7 @@ from perdure.core.ids import PartitionId
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.timers import HAS_STEP_MARKS
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.step_starts import read_mark
+from perdure.node.invoker.protocol.step_starts import read_mark
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.proto.step_marks import AT_MOST_ONCE_METADATA

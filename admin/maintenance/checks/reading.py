@@ -38,13 +38,13 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group, split_timer_key, state_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import schedule_key
-from perdure.node.invoker.check_items import (
+from perdure.node.invoker.protocol.check_items import (
     read_journal,
     read_other_fields,
     read_schedules,
     read_state,
 )
-from perdure.node.invoker.session_statistics import find_idle_wait
+from perdure.node.invoker.session.session_statistics import find_idle_wait
 from perdure.node.registry.model import Handler
 from perdure.node.registry.versions import PROGRAM, Succession, succession_of
 from perdure.proto.check import (

@@ -32,11 +32,11 @@ from perdure.cluster.transport.fabric import Fabric
 from perdure.cluster.transport.interface import PeerAddress
 from perdure.cluster.transport.port_security import PortSecurity, ProtectedPort
 from perdure.core import structured_logging
-from perdure.core.child_process import arm_lifeline
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryDamaged, DataDirectoryLocked, PerdureError
 from perdure.core.output_queue import queue_stderr
+from perdure.core.processes.child_process import arm_lifeline
 from perdure.core.task_supervisor import Supervisor
 from perdure.storage.data_directory import MEMBER_FOLDER
 from perdure.storage.disk import FolderLock, OsDisk, is_disk_failure

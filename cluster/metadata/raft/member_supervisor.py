@@ -13,10 +13,10 @@ import sys
 from collections.abc import Sequence
 
 from perdure.cluster.metadata.raft.member_pipe import MemberPipe
-from perdure.core.child_process import Child, start_child
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryUnwritable
+from perdure.core.processes.child_process import Child, start_child
 from perdure.core.retry import RestartBackoff, with_jitter
 from perdure.core.structured_logging import logger
 

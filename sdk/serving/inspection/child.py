@@ -15,8 +15,8 @@ from pathlib import Path
 from traceback import walk_stack
 from typing import Any
 
-from perdure.core.child_process import arm_lifeline
 from perdure.core.limits import INSPECTION_REPLAY_MEMORY_BYTES_MAX
+from perdure.core.processes.child_process import arm_lifeline
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App

@@ -13,8 +13,8 @@ from subprocess import DEVNULL
 from typing import Any
 
 from perdure.core import limits
-from perdure.core.child_process import describe_exit, start_child
 from perdure.core.executor import start_thread
+from perdure.core.processes.child_process import describe_exit, start_child
 from perdure.proto.inspection_exchange import STILL_LOADING, InspectionRequest, WorkerReply
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec

@@ -18,7 +18,7 @@ from perdure.core.errors import (
     PerdureError,
 )
 from perdure.core.limits import MANIFEST_BYTES_MAX
-from perdure.node.invoker.discovery import Discovery
+from perdure.node.invoker.clients.discovery import Discovery
 from perdure.node.registry.discovery_protocol import Endpoint, ManifestFound
 from perdure.node.registry.manifest import MANIFEST_TYPES
 from perdure.web.codec_selection import CODEC_NAMES, make_client_codec

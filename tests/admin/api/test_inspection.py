@@ -13,7 +13,7 @@ from tests.sdk.connected_processes import Server, connected, ledger, server, wri
 from tests.support.local_admin import request_locally
 from tests.support.polling import wait_for
 
-from perdure.node.invoker.request_identity import read_signing_key
+from perdure.node.invoker.clients.request_identity import read_signing_key
 
 pytestmark = pytest.mark.slow
 

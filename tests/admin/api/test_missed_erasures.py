@@ -17,7 +17,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import AuditUnwritable
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.access.audit import MISSED_ERASURES_KEY
-from perdure.node.snapshots.saved_registers import registers_to_save
+from perdure.node.snapshots.formats.saved_registers import registers_to_save
 from perdure.storage.disk import OsDisk
 
 VALUES = ("customer-1", "customer-2", "customer-3")

@@ -3,7 +3,7 @@
 import pytest
 from tests.admin.api.running_node import RunningNode
 
-from perdure.node.invoker import journal_replay
+from perdure.node.invoker.protocol import journal_replay
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, MessageType
 

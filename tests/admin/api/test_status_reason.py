@@ -57,7 +57,7 @@ from perdure.engine.tables.invocations import (
     Worker,
 )
 from perdure.engine.tables.journal import AttemptFailure, CallInfo, Entry, Event, EventKind
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.step_reports import StepProgress, StepReport, encode_report

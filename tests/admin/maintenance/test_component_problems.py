@@ -22,8 +22,8 @@ from perdure.admin.maintenance.problem_types import Severity
 from perdure.core.clock import SystemClock
 from perdure.core.ids import parse_invocation_id
 from perdure.core.limits import LONG_JOURNAL_ENTRIES
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.node.config.model import Config
 from perdure.node.sources.postgres_policies import Policy
 from perdure.node.workers.connections import WorkerInfo

@@ -10,8 +10,8 @@ from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.admin.maintenance.cluster_status import ClusterStatus, read_cluster_status
 from perdure.admin.maintenance.pending_features import FEATURES, HeldBack
-from perdure.cli.checks.cluster import check_cluster
-from perdure.cli.checks.findings import Finding, Level
+from perdure.cli.operations.diagnostics.cluster import check_cluster
+from perdure.cli.operations.diagnostics.findings import Finding, Level
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import Addresses
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS

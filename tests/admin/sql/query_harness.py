@@ -12,7 +12,7 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.result_chunk import ResultChunk, ResultFormat
 from perdure.core.clock import SystemClock
 from perdure.core.ids import InvocationId
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 
 Row = dict[str, Any]

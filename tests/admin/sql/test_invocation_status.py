@@ -27,7 +27,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Suspended,
 )
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 
 # The next attempt waits, because its service is busy.

@@ -27,7 +27,7 @@ from perdure.admin.sql.status_index import (
 from perdure.core.ids import InvocationId, format_invocation_id, make_invocation_id
 from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Scheduled, Status
 from perdure.engine.tables.partition_store import TableId
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 # --- Against direct reads of the tables --------------------------------------------------------
 

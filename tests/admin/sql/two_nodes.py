@@ -20,7 +20,7 @@ from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.node.access.permissions import Grant
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.registry.model import Registry

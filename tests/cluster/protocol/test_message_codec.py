@@ -38,7 +38,7 @@ for _name in (
     "node.workers.relay",
     "node.runtime.cluster_runtime",
     "node.runtime.registry_announcements",
-    "node.snapshots.messages",
+    "node.snapshots.sets.messages",
     "node.streams.stream_messages",
 ):
     import_module(f"perdure.{_name}")

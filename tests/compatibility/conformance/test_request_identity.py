@@ -14,7 +14,7 @@ from tests.compatibility.conformance.services import (
 )
 from tests.compatibility.conformance.services_client import ServicesClient, unique_name
 
-from perdure.node.invoker.request_identity import create_signing_key
+from perdure.node.invoker.clients.request_identity import create_signing_key
 
 
 @pytest.mark.long

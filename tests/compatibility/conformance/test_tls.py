@@ -13,7 +13,7 @@ from tests.compatibility.conformance.command_line import CommandLine
 from tests.compatibility.conformance.server import Server
 from tests.compatibility.conformance.services import SDK_VARIANTS, Services, use_ingress_client
 
-from perdure.cli.private_authority import issue, make_authority
+from perdure.cli.security.private_authority import issue, make_authority
 
 pytestmark = [pytest.mark.slow, pytest.mark.differs("settings")]
 VARIANT = replace(SDK_VARIANTS[0], label="Tls")

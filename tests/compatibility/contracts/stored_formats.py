@@ -11,14 +11,14 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from perdure.node.snapshots.generations import (
+from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
     list_all_sets,
     read_generations,
     start_generation,
 )
-from perdure.node.snapshots.pins import make_pin, save_pin
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner, claim_prefix
+from perdure.node.snapshots.pruning.pins import make_pin, save_pin
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 

@@ -19,17 +19,21 @@ from tests.compatibility.contracts.stored_formats import (
     write_samples,
 )
 
-from perdure.node.snapshots.generations import OwnGeneration, list_all_sets, read_generations
-from perdure.node.snapshots.increment_format import (
+from perdure.node.snapshots.destination.generations import (
+    OwnGeneration,
+    list_all_sets,
+    read_generations,
+)
+from perdure.node.snapshots.destination.ownership import CLAIM_KEY, ChainClaim
+from perdure.node.snapshots.formats.increment_format import (
     decode_increment,
     encode_increment,
     parse_increment_key,
 )
-from perdure.node.snapshots.ownership import CLAIM_KEY, ChainClaim
-from perdure.node.snapshots.pins import read_pins
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.snapshot_files import read_owner
-from perdure.node.snapshots.snapshot_format import encode
+from perdure.node.snapshots.formats.snapshot_files import read_owner
+from perdure.node.snapshots.formats.snapshot_format import encode
+from perdure.node.snapshots.pruning.pins import read_pins
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.proto.outbox import SendOptions, encode_headers
 from perdure.storage.kv_store import read_rows
 from perdure.storage.object_store import DirectoryStore

@@ -34,7 +34,7 @@ from perdure.engine.commands.actions import (
 from perdure.engine.commands.commands import Command, Effects, FireTimers, Invoke
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Source, SourceKind, Success, Target
-from perdure.node.invoker.concurrency_limiter import ATTEMPTS_BUSY_MAX, ConcurrencyLimiters
+from perdure.node.invoker.capacity.concurrency_limiter import ATTEMPTS_BUSY_MAX, ConcurrencyLimiters
 from perdure.node.invoker.interfaces import SessionPorts, StartFence
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.registry.callee import CatalogueResolver, new_invocation_id

@@ -50,7 +50,7 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import EventKind
-from perdure.node.invoker.concurrency_limiter import ATTEMPTS_BUSY_MAX
+from perdure.node.invoker.capacity.concurrency_limiter import ATTEMPTS_BUSY_MAX
 from perdure.node.registry.model import (
     Deployment,
     Handler,

@@ -9,7 +9,7 @@ from django.conf import settings
 from django.test import override_settings
 from tools.repository import ROOT
 
-from perdure.cli.debugging.saved_test import _django_parts
+from perdure.cli.development.debugging.saved_test import _django_parts
 from perdure.django.management.commands.perdure import Command
 
 

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from tests.cli.fake_admin_server import serving
 
-from perdure.cli.private_authority import issue, make_authority
+from perdure.cli.security.private_authority import issue, make_authority
 from perdure.django.backend import Backend
 from perdure.django.management.commands import perdure as command
 from perdure.django.outbox_subscription import subscribe

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from tests.node.bootstrap.bootstrap_harness import MEMBERS, make_bootstrap, make_config
 from tests.support.polling import DEADLINE_SECONDS
 
-from perdure.cli.checks.findings import Level
-from perdure.cli.checks.remote import check_members
+from perdure.cli.operations.diagnostics.findings import Level
+from perdure.cli.operations.diagnostics.remote import check_members
 from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.raft.configuration import Quorum, Quorums

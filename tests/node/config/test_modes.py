@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.system.namespaces.compose import read_image
 
 from perdure import Embedded, Service
-from perdure.cli.dev_settings import configure_dev
+from perdure.cli.development.dev_settings import configure_dev
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.task_supervisor import Supervisor
 from perdure.core.variables import find_node_variables

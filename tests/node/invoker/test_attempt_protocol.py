@@ -23,7 +23,7 @@ from perdure.engine.commands.effects import Append, CompleteRun, Effect, NoteWai
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import HandlerKind, Pin
 from perdure.engine.tables.journal import Entry
-from perdure.node.invoker.attempt_protocol import (
+from perdure.node.invoker.protocol.attempt_protocol import (
     Attempt,
     Behavior,
     Completed,
@@ -31,8 +31,8 @@ from perdure.node.invoker.attempt_protocol import (
     Suspended,
     content_type_of,
 )
-from perdure.node.invoker.capabilities import capabilities_of
-from perdure.node.invoker.effect_batches import batches
+from perdure.node.invoker.protocol.capabilities import capabilities_of
+from perdure.node.invoker.protocol.effect_batches import batches
 from perdure.node.invoker.retries import GiveUp, RetryState
 from perdure.node.registry.callee import Callee
 from perdure.node.registry.model import InvocationRetryPolicy

@@ -10,7 +10,7 @@ from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES
 from perdure.engine.commands.effects import AttemptFailed, RecordAttempt, RecordRetry
 from perdure.engine.tables.attempt_history import AttemptHistory, AttemptOutcome, EndedAttempt
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.attempt_records import find_interruption, record_of_handler
+from perdure.node.invoker.session.attempt_records import find_interruption, record_of_handler
 from perdure.node.partition.activity import read_course
 from perdure.node.partition.invocation_phases import phases_of
 

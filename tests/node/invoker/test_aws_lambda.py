@@ -25,8 +25,8 @@ from tests.support.sample_shop import Stock, shop
 
 from perdure import App, aws_lambda
 from perdure.core.keep_alive import keep_alive_options
-from perdure.node.invoker.aws_lambda import AwsLambda, AwsOptions
-from perdure.node.invoker.request_identity import create_signing_key
+from perdure.node.invoker.aws.aws_lambda import AwsLambda, AwsOptions
+from perdure.node.invoker.clients.request_identity import create_signing_key
 from perdure.node.registry.model import Function
 
 pytestmark = pytest.mark.slow

@@ -22,7 +22,7 @@ SLOTS, WINDOW, WITHOUT_WORKER = 2, 3, 1
 @pytest.fixture
 def old_book(monkeypatch: pytest.MonkeyPatch) -> Iterator[Playbook]:
     """A partition whose apply version has no index yet."""
-    monkeypatch.setattr("perdure.node.invoker.backlog.BACKLOG_WINDOW_COUNT", WINDOW)
+    monkeypatch.setattr("perdure.node.invoker.scheduling.backlog.BACKLOG_WINDOW_COUNT", WINDOW)
     monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_WITHOUT_WORKER_MAX", WITHOUT_WORKER)
     with closing(Playbook(SLOTS)) as playbook:
         playbook.run("deploy dp_1 S/h T/h version=6 inactivity=600000 abort=600000", [])

@@ -21,7 +21,7 @@ from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.commands.effects import Append
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Target
 from perdure.engine.tables.journal import CallInfo
-from perdure.node.invoker.command_validation import check_command
+from perdure.node.invoker.protocol.command_validation import check_command
 from perdure.node.registry.callee import Callee, CatalogueResolver, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Defaults
 from perdure.node.registry.model import (

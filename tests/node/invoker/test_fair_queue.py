@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from tests.compatibility.golden.playbook import Playbook
 
-from perdure.node.invoker.fair_queue import SlotPool
+from perdure.node.invoker.capacity.fair_queue import SlotPool
 from perdure.node.invoker.invoker import Invoker
 
 SLOTS = 2

@@ -11,7 +11,7 @@ from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import Hook, hook_key
-from perdure.node.invoker.attempt_protocol import Failed
+from perdure.node.invoker.protocol.attempt_protocol import Failed
 from perdure.node.invoker.retries import RetryState, hook_effects_at_end, hook_effects_at_retry
 from perdure.node.registry.model import InvocationRetryPolicy
 

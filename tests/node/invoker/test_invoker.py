@@ -15,9 +15,9 @@ from perdure.core.limits import EFFECTS_PER_RECORD_MAX, RUN_HOLD_MS, STEPS_END_M
 from perdure.engine.commands.commands import Kill
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.node.invoker.attempt_stream import ENTRY_CHUNK_BYTES, KEY_HEADER_BYTES_MAX
-from perdure.node.invoker.concurrency_limiter import QueuedStart
-from perdure.node.invoker.effect_batches import HELD_EFFECTS_MAX
-from perdure.node.invoker.session_statistics import (
+from perdure.node.invoker.capacity.concurrency_limiter import QueuedStart
+from perdure.node.invoker.protocol.effect_batches import HELD_EFFECTS_MAX
+from perdure.node.invoker.session.session_statistics import (
     is_held_back,
 )
 from perdure.node.registry.catalogue import Defaults
@@ -52,8 +52,8 @@ def test_receive_budget_aborts_all_but_the_first_large_message(
     book: Playbook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hundreds of large results at once would otherwise take all memory."""
-    monkeypatch.setattr("perdure.node.invoker.receive_budget.UNFINISHED_BYTES_MAX", 1000)
-    monkeypatch.setattr("perdure.node.invoker.receive_budget.UNFINISHED_BYTES_SMALL", 100)
+    monkeypatch.setattr("perdure.node.invoker.capacity.receive_budget.UNFINISHED_BYTES_MAX", 1000)
+    monkeypatch.setattr("perdure.node.invoker.capacity.receive_budget.UNFINISHED_BYTES_SMALL", 100)
     frame = frame_text.parse(f'Output value {{ content: "{"x" * 2000}" }}')
     for name in "ab":
         book.run(f"invoke {name} S/h", [])

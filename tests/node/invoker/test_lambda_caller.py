@@ -7,8 +7,8 @@ from typing import TypeVar
 import pytest
 
 from perdure.core.limits import FUNCTION_BODY_BYTES_MAX, MIB
-from perdure.node.invoker.aws_lambda import Invoked
-from perdure.node.invoker.lambda_caller import FunctionCaller, FunctionStream
+from perdure.node.invoker.aws.aws_lambda import Invoked
+from perdure.node.invoker.aws.lambda_caller import FunctionCaller, FunctionStream
 from perdure.node.registry.model import Function
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamFailure

@@ -8,7 +8,7 @@ import pytest
 import zstandard
 
 from perdure.core.limits import FUNCTION_BODY_BYTES_MAX
-from perdure.node.invoker.lambda_payload import (
+from perdure.node.invoker.aws.lambda_payload import (
     BadPayload,
     FunctionResponse,
     decode_response,

@@ -6,7 +6,7 @@ import asyncio
 import pytest
 from tests.web.loopback import Echo, http_client, run, send_request, serving
 
-from perdure.node.invoker.link_local import is_link_local, without_link_local
+from perdure.node.invoker.clients.link_local import is_link_local, without_link_local
 from perdure.web.name_resolution import resolve_host
 from perdure.web.request_stream import Origin
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from perdure.engine.tables.invocations import Worker
-from perdure.node.invoker import poison_detection
-from perdure.node.invoker.poison_detection import (
+from perdure.node.invoker.capacity import poison_detection
+from perdure.node.invoker.capacity.poison_detection import (
     ISOLATED_WORKERS_MAX,
     CrashHistory,
     IsolatedWorker,

@@ -24,7 +24,7 @@ from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import IDENTITY_LEEWAY_S, IDENTITY_TOKEN_REUSED_S
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config
-from perdure.node.invoker.request_identity import (
+from perdure.node.invoker.clients.request_identity import (
     IDENTITY_TOKENS_MAX,
     RequestIdentity,
     SigningKey,

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from perdure.engine.commands.effects import AttemptFailed, Fail, PauseAttempt
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.attempt_protocol import Behavior, Failed
+from perdure.node.invoker.protocol.attempt_protocol import Behavior, Failed
 from perdure.node.invoker.retries import (
     RETRY_DELAY_MS_MAX,
     GiveUp,

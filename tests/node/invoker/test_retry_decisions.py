@@ -19,10 +19,10 @@ from perdure.engine.hook_events import RETRYING
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.invocations import Failure
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.invoker.attempt_stats import AttemptEnd
+from perdure.node.invoker.protocol.attempt_protocol import Behavior, Failed
+from perdure.node.invoker.protocol.wakeups import with_wake_index
 from perdure.node.invoker.retries import FailureFacts, PoolFacts, RetryState, decide
-from perdure.node.invoker.wakeups import with_wake_index
 from perdure.node.registry.model import InvocationRetryPolicy
 from perdure.proto.frames import MessageType
 

@@ -53,7 +53,7 @@ def test_backlog_stays_in_the_tables_and_keeps_its_order(book: Playbook) -> None
 
 
 def test_waiting_sessions_end_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("perdure.node.invoker.batches.STARTS_PER_ITERATION_MAX", 2)
+    monkeypatch.setattr("perdure.node.invoker.capacity.batches.STARTS_PER_ITERATION_MAX", 2)
 
     async def count_sessions() -> set[int]:
         counts = set()
@@ -106,7 +106,7 @@ def test_cleanup_waits_for_the_resume(book: Playbook) -> None:
 def test_new_leader_finds_a_cancelled_call_deep_in_the_backlog(
     book: Playbook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.node.invoker.queue_scan._PAGE_COUNT", 2)
+    monkeypatch.setattr("perdure.node.invoker.scheduling.queue_scan._PAGE_COUNT", 2)
     harness = book.harness
     set_pauses(book, "S")
     for name in "abcde":

@@ -18,8 +18,8 @@ from perdure.core.errors import InvalidConfiguration
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config
-from perdure.node.invoker.service_clients import open_service_clients
-from perdure.node.invoker.service_tls import ServiceTls
+from perdure.node.invoker.clients.service_clients import open_service_clients
+from perdure.node.invoker.clients.service_tls import ServiceTls
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.request_stream import Origin
 from perdure.web.server import Exchange, HttpServer

@@ -9,8 +9,8 @@ from tests.engine import entries as e
 from tests.engine.engine_harness import PIN, upgraded
 
 from perdure.engine.commands.apply_version import CHANGED_ARGUMENTS
-from perdure.node.invoker.capabilities import capabilities_of
-from perdure.node.invoker.start_message import start_frame
+from perdure.node.invoker.protocol.capabilities import capabilities_of
+from perdure.node.invoker.protocol.start_message import start_frame
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader
 

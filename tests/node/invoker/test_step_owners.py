@@ -13,10 +13,10 @@ from perdure.engine.commands.apply_version import STEP_OWNERS, STEP_TIMEOUTS, VE
 from perdure.engine.commands.commands import Kill, RaiseApplyVersion
 from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import Invoked, RunningSteps, Target, Worker, lock_of
-from perdure.node.invoker.concurrency_limiter import QueuedStart
+from perdure.node.invoker.capacity.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import OnClaims, WorkerState
-from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.wakeups import wake_index_of
+from perdure.node.invoker.protocol.wakeups import wake_index_of
+from perdure.node.invoker.session.step_owners import StepOwners
 from perdure.proto.step_reports import (
     NO_STEPS,
     StepProgress,

@@ -1,7 +1,7 @@
 """A reserved at-most-once step is offered to at most one attempt."""
 
 from perdure.core.ids import InvocationId
-from perdure.node.invoker import step_starts
+from perdure.node.invoker.protocol import step_starts
 
 
 def test_reservation_is_taken_once_and_the_oldest_is_dropped(monkeypatch):

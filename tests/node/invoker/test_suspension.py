@@ -8,7 +8,7 @@ from tests.compatibility.golden.playbook import Playbook
 from tests.engine.engine_harness import FIRST_MS
 
 from perdure.node.invoker.attempt_stream import DRAIN_MS
-from perdure.node.invoker.slot_reclaimer import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS
+from perdure.node.invoker.scheduling.slot_reclaimer import CONTENDED_CHECK_MS, CONTENDED_IDLE_MS
 
 SLOTS = 3
 INACTIVITY_MS = 60_000

@@ -19,7 +19,7 @@ DONE = ['Output value { content: "ok" }', "End"]
 
 @pytest.fixture
 def book(monkeypatch: pytest.MonkeyPatch) -> Iterator[Playbook]:
-    monkeypatch.setattr("perdure.node.invoker.backlog.BACKLOG_WINDOW_COUNT", 2)
+    monkeypatch.setattr("perdure.node.invoker.scheduling.backlog.BACKLOG_WINDOW_COUNT", 2)
     monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_WITHOUT_WORKER_MAX", 1)
     with closing(Playbook(SLOTS)) as book:
         book.run("deploy dp_1 S/h inactivity=600000 abort=600000", [])

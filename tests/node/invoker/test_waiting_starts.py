@@ -8,8 +8,12 @@ from unittest.mock import Mock
 import pytest
 from tests.web.loopback import run
 
-from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart, WaitingStarts
+from perdure.node.invoker.capacity.batches import STARTS_PER_ITERATION_MAX
+from perdure.node.invoker.capacity.concurrency_limiter import (
+    ConcurrencyLimiter,
+    QueuedStart,
+    WaitingStarts,
+)
 from perdure.node.workers.workers import Workers
 
 

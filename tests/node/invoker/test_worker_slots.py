@@ -8,10 +8,10 @@ import pytest
 from tests.support.polling import until
 from tests.web.loopback import run
 
-from perdure.node.invoker.batches import STARTS_PER_ITERATION_MAX
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
-from perdure.node.invoker.worker_credit import WorkerCredit
-from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep
+from perdure.node.invoker.capacity.batches import STARTS_PER_ITERATION_MAX
+from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiter
+from perdure.node.invoker.capacity.worker_credit import WorkerCredit
+from perdure.node.invoker.capacity.worker_slots import DeploymentSlots, HeldStep
 
 HANDLER = "Videos/publish"
 

@@ -14,7 +14,7 @@ from perdure.engine.commands.commands import FireTimers
 from perdure.engine.commands.effects import AttemptFailed, BackOff
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.invoker.delayed_failures import DelayedFailures
+from perdure.node.invoker.scheduling.delayed_failures import DelayedFailures
 from perdure.node.partition.delay_scan import DelayScan
 
 

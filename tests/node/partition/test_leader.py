@@ -28,7 +28,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.engine.tables.unique import OnConflict
-from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
+from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.partition.leader import Leader
 from perdure.node.runtime.interfaces import RuntimeOptions
 

@@ -10,7 +10,7 @@ from perdure.core.errors import (
     PerdureError,
     ProtocolRangeUnsupported,
 )
-from perdure.node.invoker.discovery import DISCOVERY_RETRIES_MAX, DISCOVERY_RETRY_INITIAL_MS
+from perdure.node.invoker.clients.discovery import DISCOVERY_RETRIES_MAX, DISCOVERY_RETRY_INITIAL_MS
 from perdure.node.registry.discovery_protocol import (
     DiscoveryOutcome,
     DiscoveryResponse,

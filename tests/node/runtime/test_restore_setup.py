@@ -15,9 +15,9 @@ from perdure.core.errors import (
 from perdure.node.config.cluster_settings import ClusterConfig
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.restore_setup import check_first_start, plan_restore
-from perdure.node.snapshots.generations import read_generations
-from perdure.node.snapshots.snapshot_files import claim_prefix, put_set
-from perdure.node.snapshots.takeover import take_over
+from perdure.node.snapshots.destination.generations import read_generations
+from perdure.node.snapshots.destination.takeover import take_over
+from perdure.node.snapshots.formats.snapshot_files import claim_prefix, put_set
 from perdure.storage.object_store import DirectoryStore
 
 

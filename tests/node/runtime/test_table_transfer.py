@@ -30,7 +30,7 @@ from perdure.node.runtime.table_transfer import (
     TableServer,
     copy_tables,
 )
-from perdure.node.snapshots.table_digest import TableDigest
+from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.kv_store import KeyValueStore, LmdbStore, Snapshot
 from perdure.storage.memory import MemorySnapshot

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
 from tests.support.snapshot_generations import FIRST
 
-from perdure.node.snapshots.snapshot_files import put_data, put_manifest, put_set
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats.snapshot_files import put_data, put_manifest, put_set
+from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     Manifest,
     Pack,

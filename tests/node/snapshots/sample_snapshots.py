@@ -1,10 +1,10 @@
 """Fills the tables of one partition, and uploads a snapshot of them."""
 
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import Retained, chunk_key
-from perdure.node.snapshots.table_backup import LmdbTableBackup
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import Retained, chunk_key
+from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 

@@ -16,13 +16,13 @@ from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Invoke
 from perdure.node.runtime.scrubber import schedule_scrub, touch_partitions
-from perdure.node.snapshots.continuous_backup import ContinuousBackup, ContinuousBackupPorts
-from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.run_history import Run
-from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.continuous.continuous_backup import (
+    ContinuousBackup,
+    ContinuousBackupPorts,
+)
+from perdure.node.snapshots.destination.run_history import Run
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     SnapshotSet,
     decode,
@@ -30,7 +30,10 @@ from perdure.node.snapshots.snapshot_format import (
     parse_pack_key,
     parse_snapshot_key,
 )
-from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.encrypted_store import SealedStore
 
 NEVER = SnapshotPolicy(interval_ms=None, records=None)

@@ -11,8 +11,8 @@ from perdure.node.snapshots.backup_position import (
     covers,
     last_change,
 )
-from perdure.node.snapshots.mark_pace import MarkPace
-from perdure.node.snapshots.writer_claim import WriterClaim, next_claim
+from perdure.node.snapshots.continuous.mark_pace import MarkPace
+from perdure.node.snapshots.continuous.writer_claim import WriterClaim, next_claim
 
 
 def at(lsn):

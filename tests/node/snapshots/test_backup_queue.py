@@ -3,9 +3,9 @@
 import pytest
 
 from perdure.core.limits import INCREMENT_BYTES, INCREMENTS_WAITING_BYTES_MAX
-from perdure.node.snapshots.backup_queue import BackupQueue
-from perdure.node.snapshots.increment_format import AppliedRecord
-from perdure.node.snapshots.snapshot_format import ChainPosition
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue
+from perdure.node.snapshots.formats.increment_format import AppliedRecord
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition
 
 REGISTERS = (b"registry", {})
 

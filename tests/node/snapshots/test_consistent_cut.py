@@ -20,15 +20,15 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, outbox_counter
-from perdure.node.snapshots.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
-from perdure.node.snapshots.consistent_cut import (
+from perdure.node.snapshots.sets.cluster_barrier import FREEZE, HOLD, PAUSE, SnapshotBarrier
+from perdure.node.snapshots.sets.consistent_cut import (
     MessageCounters,
     check_cut,
     read_counters,
     start_all,
     take_cut,
 )
-from perdure.node.snapshots.messages import CutStep
+from perdure.node.snapshots.sets.messages import CutStep
 
 
 def counters(partition: int, sent: int, waiting: int, received: int) -> MessageCounters:

@@ -17,26 +17,23 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.scrubber import schedule_scrub
-from perdure.node.snapshots import (
-    backup_queue,
-    continuous_backup,
-    increment_pruning,
-    repository,
-    scheduler,
-)
-from perdure.node.snapshots.generations import read_generations
-from perdure.node.snapshots.increment_format import (
+from perdure.node.snapshots import scheduler
+from perdure.node.snapshots.continuous import backup_queue, continuous_backup
+from perdure.node.snapshots.destination.generations import read_generations
+from perdure.node.snapshots.destination.takeover import survey
+from perdure.node.snapshots.formats.increment_format import (
     Increment,
     chain_name,
     decode_increment,
     increment_key,
 )
-from perdure.node.snapshots.increment_pruning import list_increments
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, manifest_key, set_key
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.restore import find_set, verify_set
-from perdure.node.snapshots.restore_points import list_periods, select_backup
-from perdure.node.snapshots.snapshot_format import ChainPosition, manifest_key, set_key
-from perdure.node.snapshots.takeover import survey
+from perdure.node.snapshots.pruning import increment_pruning
+from perdure.node.snapshots.pruning.increment_pruning import list_increments
+from perdure.node.snapshots.restore.restore import find_set, verify_set
+from perdure.node.snapshots.restore.restore_points import list_periods, select_backup
+from perdure.node.snapshots.sets import repository
 from perdure.storage.object_store import DirectoryStore
 
 _POLICY = SnapshotPolicy(interval_ms=900_000, records=None)

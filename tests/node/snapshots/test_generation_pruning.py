@@ -14,26 +14,16 @@ from perdure.core.errors import (
     SnapshotForeign,
     SnapshotNotFound,
 )
-from perdure.node.snapshots.erasure_records import record_erasure
-from perdure.node.snapshots.generation_pruning import (
-    delete_abandoned,
-    prune_erased,
-    prune_expired,
-    read_erased_pins,
-)
-from perdure.node.snapshots.generations import (
+from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
     folder_of,
     list_all_sets,
     open_folder,
     read_generations,
 )
-from perdure.node.snapshots.increment_format import chain_name, increment_key
-from perdure.node.snapshots.listings import Doubts
-from perdure.node.snapshots.pins import make_pin, save_pin
-from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
-from perdure.node.snapshots.snapshot_files import claim_prefix, put_set
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats.increment_format import chain_name, increment_key
+from perdure.node.snapshots.formats.snapshot_files import claim_prefix, put_set
+from perdure.node.snapshots.formats.snapshot_format import (
     ChainPosition,
     SnapshotSet,
     SplitSource,
@@ -41,6 +31,16 @@ from perdure.node.snapshots.snapshot_format import (
     pack_name,
     pin_key,
 )
+from perdure.node.snapshots.pruning.erasure_records import record_erasure
+from perdure.node.snapshots.pruning.generation_pruning import (
+    delete_abandoned,
+    prune_erased,
+    prune_expired,
+    read_erased_pins,
+)
+from perdure.node.snapshots.pruning.listings import Doubts
+from perdure.node.snapshots.pruning.pins import make_pin, save_pin
+from perdure.node.snapshots.pruning.retention import GENERATION_RETENTION_MS
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 

@@ -8,14 +8,14 @@ from tests.support.snapshot_generations import FIRST, SECOND, THIRD
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import SnapshotForeign
-from perdure.node.snapshots.generations import (
+from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
     folder_of,
     open_folder,
     read_generations,
     start_generation,
 )
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, read_owner
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner, claim_prefix, read_owner
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 

@@ -9,9 +9,10 @@ from tests.support.snapshot_generations import FIRST, SECOND, restored, save_set
 from tests.support.snapshot_tails import CHAIN, LATER_CHAIN
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
-from perdure.node.snapshots.generations import OwnGeneration
-from perdure.node.snapshots.increment_format import increment_key
-from perdure.node.snapshots.increment_pruning import (
+from perdure.node.snapshots.destination.generations import OwnGeneration
+from perdure.node.snapshots.formats.increment_format import increment_key
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, SetMember, set_key
+from perdure.node.snapshots.pruning.increment_pruning import (
     FULL_LISTINGS_MS,
     INCREMENTS_DELETED_MAX,
     PruningCursor,
@@ -20,8 +21,7 @@ from perdure.node.snapshots.increment_pruning import (
     has_erased_data,
     list_increments,
 )
-from perdure.node.snapshots.listings import Doubts
-from perdure.node.snapshots.snapshot_format import ChainPosition, SetMember, set_key
+from perdure.node.snapshots.pruning.listings import Doubts
 
 
 def key(number):

@@ -18,12 +18,9 @@ from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS, PACKED_ROWS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.pack_pruning import find_unused_packs
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository, Upload
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.row_chunks import ChunkSizes, split_rows
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.row_chunks import ChunkSizes, split_rows
+from perdure.node.snapshots.formats.snapshot_format import (
     Retained,
     SetMember,
     SnapshotSet,
@@ -32,8 +29,11 @@ from perdure.node.snapshots.snapshot_format import (
     pack_key,
     packs_prefix,
 )
-from perdure.node.snapshots.table_backup import LmdbTableBackup
-from perdure.node.snapshots.writer import SNAPSHOT_PRUNE_MS
+from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
+from perdure.node.snapshots.pruning.pack_pruning import find_unused_packs
+from perdure.node.snapshots.restore.restore import verify_set
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository, Upload
+from perdure.node.snapshots.sets.writer import SNAPSHOT_PRUNE_MS
 from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.kv_store import LmdbStore, read_rows

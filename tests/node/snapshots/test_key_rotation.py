@@ -8,11 +8,11 @@ from tests.simulation.harness.environment.object_store import SimBucket, SimObje
 from tests.simulation.harness.environment.ports import SimEntropy
 
 from perdure.core.errors import ObjectStoreRefused
-from perdure.node.snapshots.key_rotation import INDEX, find_needed_keys
-from perdure.node.snapshots.pack_pruning import find_unused_packs
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.snapshot_files import list_sets
-from perdure.node.snapshots.snapshot_format import SnapshotSet, pack_key, pack_name
+from perdure.node.snapshots.destination.key_rotation import INDEX, find_needed_keys
+from perdure.node.snapshots.formats.snapshot_files import list_sets
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet, pack_key, pack_name
+from perdure.node.snapshots.pruning.pack_pruning import find_unused_packs
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import ObjectStore
 

@@ -8,7 +8,7 @@ from tests.simulation.harness.environment.loop import run
 
 from perdure.cluster.log.partition_register import partition_key
 from perdure.core.errors import LogTrimmed, SnapshotsUnavailable
-from perdure.node.snapshots import log_ranges
+from perdure.node.snapshots.continuous import log_ranges
 from perdure.storage.wal_format import Record
 
 EPOCH = 3

@@ -12,9 +12,9 @@ from perdure.engine.state_machine import Origin
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import outbox_counter
-from perdure.node.snapshots.increment_format import Increment
-from perdure.node.snapshots.log_replay import replay, replay_partition, trace
-from perdure.node.snapshots.snapshot_format import ChainPosition, Retained, SetMember
+from perdure.node.snapshots.formats.increment_format import Increment
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, Retained, SetMember
+from perdure.node.snapshots.restore.log_replay import replay, replay_partition, trace
 from perdure.storage.memory import MemoryStore
 
 DOCUMENT = make_set([SetMember(n, Retained("a", SET_LSN, 5, 1, 1, "")) for n in range(2)])
@@ -93,7 +93,7 @@ def test_full_memtable_is_flushed_during_the_replay(stores, monkeypatch, limit, 
         yield increment(counter_record(1))
         assert flushed_state(stores[0]) == expected
 
-    monkeypatch.setattr("perdure.node.snapshots.log_replay.MEMTABLE_FLUSH_BYTES", limit)
+    monkeypatch.setattr("perdure.node.snapshots.restore.log_replay.MEMTABLE_FLUSH_BYTES", limit)
     replay(DOCUMENT, increments(), stores)
 
 

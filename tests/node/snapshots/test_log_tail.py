@@ -9,10 +9,15 @@ from tests.node.snapshots.sample_destination import Destination
 from tests.support.snapshot_tails import CHAIN, LATER_CHAIN, Chain
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotDamaged, SnapshotForeign
-from perdure.node.snapshots.increment_format import increment_key
-from perdure.node.snapshots.log_tail import Tail, list_increments_from
-from perdure.node.snapshots.snapshot_files import put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition, Retained, SetMember, set_key
+from perdure.node.snapshots.formats.increment_format import increment_key
+from perdure.node.snapshots.formats.log_tail import Tail, list_increments_from
+from perdure.node.snapshots.formats.snapshot_files import put_set
+from perdure.node.snapshots.formats.snapshot_format import (
+    ChainPosition,
+    Retained,
+    SetMember,
+    set_key,
+)
 from perdure.storage.object_store import DirectoryStore
 
 
@@ -250,5 +255,5 @@ def test_damaged_tail_may_have_changes() -> None:
 
 
 def test_sequential_downloads_use_no_threads() -> None:
-    with patch("perdure.node.snapshots.log_tail.start_thread", side_effect=AssertionError):
+    with patch("perdure.node.snapshots.formats.log_tail.start_thread", side_effect=AssertionError):
         assert len(list(tail_of(make_chain()).read())) == 5

@@ -7,8 +7,8 @@ import pytest
 from tests.simulation.harness.environment.loop import run
 
 from perdure.core.errors import PartitionUnavailable, SnapshotsUnavailable
-from perdure.node.snapshots.marks import Marks
-from perdure.node.snapshots.messages import Mark
+from perdure.node.snapshots.continuous.marks import Marks
+from perdure.node.snapshots.sets.messages import Mark
 
 
 class Partition:

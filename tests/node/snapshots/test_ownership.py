@@ -16,17 +16,17 @@ from perdure.core.errors import (
     SnapshotForeign,
     SnapshotsUnavailable,
 )
-from perdure.node.snapshots import run_history
-from perdure.node.snapshots.increment_format import (
+from perdure.node.snapshots.destination import run_history
+from perdure.node.snapshots.destination.ownership import CLAIM_KEY, Ownership
+from perdure.node.snapshots.destination.run_history import Run, read_history
+from perdure.node.snapshots.formats.increment_format import (
     AppliedRecord,
     Increment,
     chain_name,
     encode_increment,
     increment_key,
 )
-from perdure.node.snapshots.ownership import CLAIM_KEY, Ownership
-from perdure.node.snapshots.run_history import Run, read_history
-from perdure.node.snapshots.snapshot_format import ChainPosition
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition
 from perdure.storage.disk import DiskFullError, OsDisk
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore

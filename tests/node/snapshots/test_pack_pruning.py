@@ -12,9 +12,9 @@ from tests.node.snapshots.sample_destination import (
 )
 
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable, SnapshotDamaged
-from perdure.node.snapshots.listings import Doubts
-from perdure.node.snapshots.pack_pruning import find_unused_packs
-from perdure.node.snapshots.snapshot_format import latest_key
+from perdure.node.snapshots.formats.snapshot_format import latest_key
+from perdure.node.snapshots.pruning.listings import Doubts
+from perdure.node.snapshots.pruning.pack_pruning import find_unused_packs
 
 
 @pytest.fixture

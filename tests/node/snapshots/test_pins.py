@@ -18,15 +18,13 @@ from perdure.core.errors import (
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
 from perdure.engine.tables.scrubs import SCRUB_KEY
 from perdure.node.runtime.scrubber import schedule_scrub
-from perdure.node.snapshots import pins
-from perdure.node.snapshots.generation_pruning import delete_abandoned, prune_erased, prune_expired
-from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
-from perdure.node.snapshots.pin_keeper import PinKeeper
-from perdure.node.snapshots.repository import SnapshotRepository
-from perdure.node.snapshots.restore import verify_set
-from perdure.node.snapshots.retention import GENERATION_RETENTION_MS
-from perdure.node.snapshots.snapshot_files import list_sets, read_set
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.destination.generations import (
+    OwnGeneration,
+    read_generations,
+    start_generation,
+)
+from perdure.node.snapshots.formats.snapshot_files import list_sets, read_set
+from perdure.node.snapshots.formats.snapshot_format import (
     PIN_KINDS,
     PINS_PREFIX,
     Pin,
@@ -36,6 +34,16 @@ from perdure.node.snapshots.snapshot_format import (
     pin_key,
     set_key,
 )
+from perdure.node.snapshots.pruning import pins
+from perdure.node.snapshots.pruning.generation_pruning import (
+    delete_abandoned,
+    prune_erased,
+    prune_expired,
+)
+from perdure.node.snapshots.pruning.retention import GENERATION_RETENTION_MS
+from perdure.node.snapshots.restore.restore import verify_set
+from perdure.node.snapshots.sets.pin_keeper import PinKeeper
+from perdure.node.snapshots.sets.repository import SnapshotRepository
 
 
 def make_set(number: int, software: str, apply_version: int) -> SnapshotSet:

@@ -11,6 +11,13 @@ from perdure.core.limits import (
     PUBLISH_ROUNDS_MAX,
     SNAPSHOT_ORPHAN_MS,
 )
+from perdure.node.snapshots.formats.snapshot_format import (
+    Latest,
+    Retained,
+    SnapshotSet,
+    chunk_key,
+    manifest_key,
+)
 from perdure.node.snapshots.policy import (
     GaveUp,
     Outdated,
@@ -27,13 +34,6 @@ from perdure.node.snapshots.policy import (
     is_due,
     newest_sets,
     series_of,
-)
-from perdure.node.snapshots.snapshot_format import (
-    Latest,
-    Retained,
-    SnapshotSet,
-    chunk_key,
-    manifest_key,
 )
 from perdure.storage.object_store import ListedObject
 

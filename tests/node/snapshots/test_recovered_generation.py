@@ -6,9 +6,13 @@ from tests.node.snapshots.scheduler_harness import NEVER, SchedulerHarness, ids,
 
 from perdure.cluster.protocol.segment_chain import UnsafeClose
 from perdure.core.errors import SnapshotForeign
-from perdure.node.snapshots.generations import OwnGeneration, list_all_sets, read_generations
-from perdure.node.snapshots.recovered_generation import RecoveredGeneration
+from perdure.node.snapshots.destination.generations import (
+    OwnGeneration,
+    list_all_sets,
+    read_generations,
+)
 from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.sets.recovered_generation import RecoveredGeneration
 
 pytestmark = pytest.mark.slow
 

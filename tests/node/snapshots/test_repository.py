@@ -15,11 +15,11 @@ from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.executor import PoolExecutor
 from perdure.core.limits import SNAPSHOT_CHUNK_BYTES_MIN, SNAPSHOT_ORPHAN_MS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
-from perdure.node.snapshots import snapshot_files
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import latest_key, parse_snapshot_key
 from perdure.node.snapshots.policy import Published, Superseded
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import latest_key, parse_snapshot_key
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.storage.object_store import DirectoryStore
 
 pytestmark = pytest.mark.slow

@@ -22,11 +22,11 @@ from tests.support.snapshot_generations import FIRST, SECOND, restored, save_set
 
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotsUnavailable
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
-from perdure.node.snapshots.pins import make_pin
+from perdure.node.snapshots.formats.snapshot_format import SetMember, lsn_of, set_key
 from perdure.node.snapshots.policy import Superseded
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository, Upload
-from perdure.node.snapshots.retention import OldSets
-from perdure.node.snapshots.snapshot_format import SetMember, lsn_of, set_key
+from perdure.node.snapshots.pruning.pins import make_pin
+from perdure.node.snapshots.pruning.retention import OldSets
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository, Upload
 
 
 @pytest.fixture

@@ -34,17 +34,17 @@ from perdure.core.errors import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.register import Access, AuthMode
 from perdure.node.bootstrap.node_identity import establish_identity
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.restore import Target, find_set, restore, verify_set
-from perdure.node.snapshots.saved_registers import LEFT_OUT
-from perdure.node.snapshots.snapshot_format import CLUSTER_KEY as OWNER_KEY
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.saved_registers import LEFT_OUT
+from perdure.node.snapshots.formats.snapshot_format import CLUSTER_KEY as OWNER_KEY
+from perdure.node.snapshots.formats.snapshot_format import (
     SetMember,
     SnapshotSet,
     chunk_key,
     encode,
     manifest_key,
 )
+from perdure.node.snapshots.restore.restore import Target, find_set, restore, verify_set
 from perdure.storage.data_directory import lock_folder, open_disk, read_marker
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore

@@ -8,11 +8,16 @@ from tests.support.snapshot_generations import SECOND, restored, save_set
 from tests.support.snapshot_tails import CHAIN, LATER_CHAIN, Chain
 
 from perdure.core.errors import SnapshotDamaged, SnapshotNotFound
-from perdure.node.snapshots.generations import read_generations
-from perdure.node.snapshots.increment_format import increment_key
-from perdure.node.snapshots.restore_points import list_periods, select_backup
-from perdure.node.snapshots.snapshot_files import put_set
-from perdure.node.snapshots.snapshot_format import ChainPosition, Retained, SetMember, set_key
+from perdure.node.snapshots.destination.generations import read_generations
+from perdure.node.snapshots.formats.increment_format import increment_key
+from perdure.node.snapshots.formats.snapshot_files import put_set
+from perdure.node.snapshots.formats.snapshot_format import (
+    ChainPosition,
+    Retained,
+    SetMember,
+    set_key,
+)
+from perdure.node.snapshots.restore.restore_points import list_periods, select_backup
 from perdure.storage.object_store import DirectoryStore
 
 

@@ -19,14 +19,14 @@ from perdure.core.limits import TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
 from perdure.node.config.model import Config, SnapshotsConfig, WorkerConfig
 from perdure.node.registry import registry_store
 from perdure.node.runtime.snapshot_setup import trim_policy
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.restored_cluster import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.saved_registers import registers_to_save
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.restore.restored_cluster import (
     RestoredFrom,
     read_origin,
     restored_registers,
 )
-from perdure.node.snapshots.saved_registers import registers_to_save
-from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.storage.data_directory import open_disk
 from perdure.storage.object_store import DirectoryStore
 

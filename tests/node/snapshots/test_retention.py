@@ -5,9 +5,22 @@ from msgspec.structs import asdict, replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, ids, play
 
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
-from perdure.node.snapshots.erasure_history import Exposure
-from perdure.node.snapshots.increment_format import chain_name, increment_key
-from perdure.node.snapshots.retention import (
+from perdure.node.snapshots.formats.increment_format import chain_name, increment_key
+from perdure.node.snapshots.formats.snapshot_format import (
+    ChainPosition,
+    Latest,
+    Pin,
+    Retained,
+    SetMember,
+    SnapshotSet,
+    manifest_key,
+    pack_key,
+    pack_name,
+    pin_key,
+    set_key,
+)
+from perdure.node.snapshots.pruning.erasure_history import Exposure
+from perdure.node.snapshots.pruning.retention import (
     GENERATION_RETENTION_MS,
     AbandonedFolder,
     ErasedGeneration,
@@ -23,19 +36,6 @@ from perdure.node.snapshots.retention import (
     Plan,
     UnusedPacks,
     plan_deletions,
-)
-from perdure.node.snapshots.snapshot_format import (
-    ChainPosition,
-    Latest,
-    Pin,
-    Retained,
-    SetMember,
-    SnapshotSet,
-    manifest_key,
-    pack_key,
-    pack_name,
-    pin_key,
-    set_key,
 )
 from perdure.storage.object_store import ListedObject
 

@@ -11,8 +11,8 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import SnapshotForeign, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_GRACE_MS
+from perdure.node.snapshots.formats.snapshot_format import encode, latest_key
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.snapshot_format import encode, latest_key
 
 
 def test_set_has_all_partitions_and_registers() -> None:

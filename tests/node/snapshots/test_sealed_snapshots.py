@@ -13,7 +13,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.restore import Target, find_set, restore, verify_set
+from perdure.node.snapshots.restore.restore import Target, find_set, restore, verify_set
 
 SECRET = "a private word in the state"
 

@@ -9,11 +9,15 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.snapshots.generations import OwnGeneration, read_generations, start_generation
+from perdure.node.snapshots.destination.generations import (
+    OwnGeneration,
+    read_generations,
+    start_generation,
+)
+from perdure.node.snapshots.destination.set_check import check_increments
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner, claim_prefix
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.restore import find_set, verify_set
-from perdure.node.snapshots.set_check import check_increments
-from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix
+from perdure.node.snapshots.restore.restore import find_set, verify_set
 from perdure.storage.object_store import DirectoryStore
 
 

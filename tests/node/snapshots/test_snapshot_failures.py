@@ -16,8 +16,8 @@ from perdure.core.errors import (
     SnapshotsUnavailable,
 )
 from perdure.core.invariant import InvariantViolation
+from perdure.node.snapshots.formats.snapshot_format import latest_key
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.snapshot_format import latest_key
 
 
 def test_log_is_not_trimmed_with_unsound_store() -> None:

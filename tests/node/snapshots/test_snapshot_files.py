@@ -26,8 +26,8 @@ from perdure.core.limits import (
 )
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_format import (
     CLUSTER_KEY,
     PIN_KINDS,
     Latest,
@@ -44,7 +44,7 @@ from perdure.node.snapshots.snapshot_format import (
     pin_key,
     set_key,
 )
-from perdure.node.snapshots.table_backup import LmdbTableBackup, install_tables, read_meta
+from perdure.node.snapshots.formats.table_backup import LmdbTableBackup, install_tables, read_meta
 from perdure.storage.kv_store import LmdbStore, MapFull
 from perdure.storage.object_store import DirectoryStore
 

@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 from tests.support.snapshot_sets import make_set
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats.snapshot_format import (
     ClusterDocument,
     Latest,
     Pin,

@@ -22,7 +22,7 @@ from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.runtime.table_transfer import replace_tables
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     Retained,
     SetMember,
@@ -33,8 +33,8 @@ from perdure.node.snapshots.snapshot_format import (
     manifest_key,
     sha256,
 )
-from perdure.node.snapshots.snapshot_source import Row, SnapshotSource, SnapshotStore
-from perdure.node.snapshots.table_backup import LmdbTableBackup, UnpackedTables
+from perdure.node.snapshots.formats.table_backup import LmdbTableBackup, UnpackedTables
+from perdure.node.snapshots.restore.snapshot_source import Row, SnapshotSource, SnapshotStore
 from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 

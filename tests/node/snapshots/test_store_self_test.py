@@ -20,8 +20,8 @@ from tests.storage.scripted_s3 import ScriptedS3, bare_only, either_form, quoted
 
 from perdure.core.errors import ObjectStoreRefused, ObjectStoreUnavailable
 from perdure.core.executor import PoolExecutor
-from perdure.node.snapshots import store_self_test
-from perdure.node.snapshots.store_self_test import StoreSelfTest
+from perdure.node.snapshots.destination import store_self_test
+from perdure.node.snapshots.destination.store_self_test import StoreSelfTest
 from perdure.storage.object_store import Condition, DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Store
 

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from perdure.engine.tables.meta import META_KEY
-from perdure.node.snapshots import table_digest
-from perdure.node.snapshots.table_digest import TableDigest, normalize_row
+from perdure.node.snapshots.formats import table_digest
+from perdure.node.snapshots.formats.table_digest import TableDigest, normalize_row
 from perdure.storage.memory import MemorySnapshot
 
 ROWS = {b"\x01a": b"1", b"\x01ab": b"", b"\x0a": b"12" * 9}

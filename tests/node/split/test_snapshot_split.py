@@ -20,10 +20,15 @@ from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import stream_partition_key
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.restore import find_set
-from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, SplitSource, chunk_key
-from perdure.node.snapshots.table_backup import FolderImage, install_tables
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_format import (
+    SetMember,
+    SnapshotSet,
+    SplitSource,
+    chunk_key,
+)
+from perdure.node.snapshots.formats.table_backup import FolderImage, install_tables
+from perdure.node.snapshots.restore.restore import find_set
 from perdure.node.split import snapshot_split
 from perdure.node.split.snapshot_split import SplitTarget, split_set
 from perdure.node.streams.stream_followers import SERVICE, followers_key

@@ -20,7 +20,7 @@ from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 from opentelemetry.proto.trace.v1 import trace_pb2 as pb
 from tests.support.polling import DEADLINE_SECONDS
 
-from perdure.cli.private_authority import issue, make_authority
+from perdure.cli.security.private_authority import issue, make_authority
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import TRACE_SPANS_PER_BATCH_MAX
 from perdure.node.tracing.collector_address import CollectorAddress

@@ -6,7 +6,7 @@ from pathlib import Path
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.entropy import SystemEntropy
-from perdure.node.snapshots.saved_registers import registers_to_save
+from perdure.node.snapshots.formats.saved_registers import registers_to_save
 from perdure.node.workers.hash_seed_store import KEY, HashSeedStore, read_seed
 from perdure.storage.disk import OsDisk
 

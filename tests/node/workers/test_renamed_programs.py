@@ -7,7 +7,7 @@ from tests.node.workers.registry_harness import FIRST, LOCAL, Server
 
 from perdure.core.errors import Conflict
 from perdure.engine.tables.invocations import Pin
-from perdure.node.invoker.route_choice import routes_among
+from perdure.node.invoker.session.route_choice import routes_among
 from perdure.node.registry.catalogue import Catalogue, Defaults
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.versions import Presence, find_successor, find_version, host_of

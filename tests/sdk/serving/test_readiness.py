@@ -15,8 +15,8 @@ from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
 
 from perdure.core.clock import SystemClock
-from perdure.core.worker_group import WorkerGroup
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes.worker_group import WorkerGroup
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.node.workers import connections
 from perdure.sdk.serving.command_line import run
 from perdure.sdk.serving.readiness import serve_readiness

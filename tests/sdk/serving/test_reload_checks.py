@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from perdure.core.worker_process import WorkerFailed
+from perdure.core.processes.worker_process import WorkerFailed
 from perdure.proto.check import Finding
 from perdure.proto.check_exchange import CheckReport
 from perdure.sdk.serving.reload_checks import require_compatible, wait_for_findings

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from perdure.core.child_process import start_child
 from perdure.core.clock import SystemClock
+from perdure.core.processes.child_process import start_child
 from perdure.node.config.model import Config
 from perdure.server.engine_processes.supervisor import ENGINE_RESTART_MS_MAX, EngineSupervisor
 

@@ -18,7 +18,7 @@ from typing import Any
 import uvloop  # imports what the standard library needs itself
 
 import perdure.cli.main
-from perdure.core import child_process, memory
+from perdure.core.processes import child_process, memory
 
 _MISSING = {
     os: "fdatasync posix_fadvise posix_fallocate pipe2 memfd_create eventfd copy_file_range splice "

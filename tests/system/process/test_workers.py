@@ -25,7 +25,7 @@ from tests.system.process.worker_processes import WorkersProcess, WorkersRun
 from perdure.cli import exit_codes
 from perdure.core.clock import SystemClock
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
-from perdure.node.snapshots.generations import read_generations, start_generation
+from perdure.node.snapshots.destination.generations import read_generations, start_generation
 from perdure.server.engine_processes.config import MARKER
 from perdure.storage.object_store import DirectoryStore
 

@@ -8,7 +8,7 @@ from tests.system.ui.conftest import Visitor
 from tests.system.ui.orders import BAD_CARD, GOOD_CARD
 from tests.system.ui.running_shop import RunningShop
 
-from perdure.cli.debugging.subject import read_subject
+from perdure.cli.development.debugging.subject import read_subject
 
 pytestmark = pytest.mark.slow
 

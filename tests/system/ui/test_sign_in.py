@@ -15,7 +15,7 @@ from tests.support.polling import wait_for
 from tests.system.ui.orders import Shop
 from tests.system.ui.running_shop import RunningShop
 
-from perdure.cli.private_authority import issue, make_authority
+from perdure.cli.security.private_authority import issue, make_authority
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

@@ -37,7 +37,7 @@ INSTALLATIONS = {
     "server,cloud": ("perdure.storage.cloud_store", "obstore.store"),
     "server,kafka": ("perdure.node.sources.kafka", "confluent_kafka.admin"),
     "server,msk": ("perdure.node.sources.aws_msk", "confluent_kafka", "aws_msk_iam_sasl_signer"),
-    "server,lambda": ("perdure.node.invoker.aws_lambda", "botocore.session", "zstandard"),
+    "server,lambda": ("perdure.node.invoker.aws.aws_lambda", "botocore.session", "zstandard"),
     "server,postgres": ("perdure.node.sources.postgres", "psycopg"),
     "server,s3": ("perdure.storage.s3_store", "boto3.session"),
     "server,sql": ("perdure.admin.sql.execution", "datafusion", "pyarrow"),

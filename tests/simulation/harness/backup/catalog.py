@@ -15,15 +15,15 @@ import zstandard
 from tests.simulation.harness.backup.destination import Destination, Objects
 
 from perdure.core.errors import PerdureError
-from perdure.node.snapshots.generations import (
+from perdure.node.snapshots.destination.generations import (
     Generation,
     list_all_sets,
     open_folder,
     read_generations,
 )
-from perdure.node.snapshots.increment_format import decode_increment, increment_key
-from perdure.node.snapshots.snapshot_files import get_image, read_usable_manifest
-from perdure.node.snapshots.snapshot_format import ChainPosition, SnapshotSet
+from perdure.node.snapshots.formats.increment_format import decode_increment, increment_key
+from perdure.node.snapshots.formats.snapshot_files import get_image, read_usable_manifest
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, SnapshotSet
 
 _MARK = re.compile(rb"<((?:work|erased-secret)-\d+)>")
 

@@ -15,8 +15,8 @@ from tests.simulation.harness.environment.object_store import SimBucket, SimObje
 from tests.simulation.harness.environment.ports import SimEntropy
 from tests.simulation.harness.environment.step_threads import SimEvent, StepThreads
 
-from perdure.node.snapshots.generations import FOLDERS_PREFIX
-from perdure.node.snapshots.increment_format import LOG_PREFIX
+from perdure.node.snapshots.destination.generations import FOLDERS_PREFIX
+from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import Condition, ListedObject, StoredObject
 

@@ -22,12 +22,16 @@ from perdure.core.errors import PerdureError, SnapshotDamaged, SnapshotNotFound
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.node.config.model import Config
 from perdure.node.runtime import snapshot_setup
-from perdure.node.snapshots.increment_format import LOG_PREFIX, decode_increment, increment_key
-from perdure.node.snapshots.restore import Backup, find_backup
-from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, registers_to_save
-from perdure.node.snapshots.snapshot_files import list_sets
-from perdure.node.snapshots.snapshot_format import ChainPosition, set_key
-from perdure.node.snapshots.takeover import Takeover
+from perdure.node.snapshots.destination.takeover import Takeover
+from perdure.node.snapshots.formats.increment_format import (
+    LOG_PREFIX,
+    decode_increment,
+    increment_key,
+)
+from perdure.node.snapshots.formats.saved_registers import TAKEOVER_KEY, registers_to_save
+from perdure.node.snapshots.formats.snapshot_files import list_sets
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, set_key
+from perdure.node.snapshots.restore.restore import Backup, find_backup
 from perdure.server import first_start
 from perdure.storage.data_directory import PARTITIONS_FOLDER, open_disk
 from perdure.storage.kv_store import read_rows

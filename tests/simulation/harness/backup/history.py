@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from tests.simulation.harness.node.simulated_node import Violation
 
-from perdure.node.snapshots.snapshot_format import SavedRegisters
+from perdure.node.snapshots.formats.snapshot_format import SavedRegisters
 
 
 class State(NamedTuple):

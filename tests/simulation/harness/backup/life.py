@@ -17,8 +17,8 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 from perdure.core.errors import PerdureError
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.config.model import Config
-from perdure.node.snapshots import backup_queue
-from perdure.node.snapshots.increment_format import LOG_PREFIX
+from perdure.node.snapshots.continuous import backup_queue
+from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
 
 if TYPE_CHECKING:
     from tests.simulation.harness.backup.simulation import BackupSimulation

@@ -6,13 +6,18 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from perdure.node.snapshots import chain_writer, continuous_backup, erasure_history
-from perdure.node.snapshots.backup_health import BackupHealth
-from perdure.node.snapshots.backup_queue import BackupQueue
-from perdure.node.snapshots.continuous_backup import ContinuousBackup
-from perdure.node.snapshots.increment_format import AppliedRecord, Increment, encode_increment
-from perdure.node.snapshots.log_tail import Tail
-from perdure.node.snapshots.ownership import Ownership
+from perdure.node.snapshots.continuous import chain_writer, continuous_backup
+from perdure.node.snapshots.continuous.backup_health import BackupHealth
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue
+from perdure.node.snapshots.continuous.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.destination.ownership import Ownership
+from perdure.node.snapshots.formats.increment_format import (
+    AppliedRecord,
+    Increment,
+    encode_increment,
+)
+from perdure.node.snapshots.formats.log_tail import Tail
+from perdure.node.snapshots.pruning import erasure_history
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 

@@ -22,8 +22,8 @@ from perdure.node import node_storage
 from perdure.node.config.model import Config
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime import snapshot_setup
-from perdure.node.snapshots.continuous_backup import ContinuousBackup
-from perdure.node.snapshots.saved_registers import registers_to_save
+from perdure.node.snapshots.continuous.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.formats.saved_registers import registers_to_save
 from perdure.sdk.client import async_client
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.steps import running

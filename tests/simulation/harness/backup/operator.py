@@ -21,7 +21,7 @@ from perdure.core.errors import SnapshotDamaged, SnapshotForeign, SnapshotNotFou
 from perdure.core.structured_logging import logger
 from perdure.node.config.model import Config
 from perdure.node.runtime import snapshot_setup
-from perdure.node.snapshots.restore import find_backup
+from perdure.node.snapshots.restore.restore import find_backup
 from perdure.node.split.snapshot_split import SplitTarget, split_set
 from perdure.server import first_start
 from perdure.storage.data_directory import MARKER, PARTITIONS_FOLDER

@@ -16,8 +16,8 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure import App
 from perdure.core.errors import PerdureError
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 from perdure.node.snapshots.scheduler import SnapshotScheduler
-from perdure.node.snapshots.snapshot_format import SnapshotSet
 
 if TYPE_CHECKING:
     from tests.simulation.harness.backup.operator import OperatorSimulation

@@ -24,7 +24,7 @@ from tests.simulation.harness.backup.world import World
 
 from perdure.core import structured_logging
 from perdure.core.errors import SnapshotForeign
-from perdure.node.snapshots.backup_queue import BackupQueue
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue
 
 _LIVES = 3
 

@@ -19,7 +19,9 @@ from perdure.core import entropy
 from perdure.embed import embedded_node
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, SnapshotsConfig, WorkerConfig
-from perdure.node.snapshots import backup_queue, log_replay, log_tail
+from perdure.node.snapshots.continuous import backup_queue
+from perdure.node.snapshots.formats import log_tail
+from perdure.node.snapshots.restore import log_replay
 from perdure.storage import disk
 
 

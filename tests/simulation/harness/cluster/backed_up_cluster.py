@@ -28,11 +28,11 @@ from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import propose_and_wait
 from perdure.node.runtime.scrubber import touch_partitions
-from perdure.node.snapshots.cluster_backup import ClusterBackup, ClusterBackupPorts
-from perdure.node.snapshots.generations import OwnGeneration
-from perdure.node.snapshots.log_replay import replay, trace
-from perdure.node.snapshots.recovered_generation import RecoveredGeneration
+from perdure.node.snapshots.continuous.cluster_backup import ClusterBackup, ClusterBackupPorts
+from perdure.node.snapshots.destination.generations import OwnGeneration
+from perdure.node.snapshots.restore.log_replay import replay, trace
 from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.sets.recovered_generation import RecoveredGeneration
 
 SETTING_KEY = "setting"
 

@@ -65,17 +65,22 @@ from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.timers import inbound_counter
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.scrubber import touch_partitions
-from perdure.node.snapshots.increment_format import Increment
-from perdure.node.snapshots.log_replay import replay
+from perdure.node.snapshots.formats.increment_format import Increment
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.table_backup import ImagePart
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.restored_cluster import read_origin, restored_registers
+from perdure.node.snapshots.restore.log_replay import replay
+from perdure.node.snapshots.restore.restored_cluster import read_origin, restored_registers
+from perdure.node.snapshots.restore.snapshot_source import (
+    Row,
+    SnapshotSource,
+    SnapshotStore,
+    origin_store,
+)
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import SnapshotSet
-from perdure.node.snapshots.snapshot_source import Row, SnapshotSource, SnapshotStore, origin_store
-from perdure.node.snapshots.table_backup import ImagePart
-from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.kv_store import KeyValueStore
 from perdure.storage.object_store import ObjectStore
 

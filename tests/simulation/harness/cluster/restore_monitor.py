@@ -19,16 +19,16 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
 from perdure.core.errors import SnapshotNotFound
 from perdure.node.partition.processor import Processor, origin_of
 from perdure.node.snapshots.backup_position import Position
-from perdure.node.snapshots.backup_watch import BackupWatch
-from perdure.node.snapshots.increment_format import (
+from perdure.node.snapshots.continuous.backup_watch import BackupWatch
+from perdure.node.snapshots.formats.increment_format import (
     AppliedRecord,
     Increment,
     decode_increment,
     parse_increment_key,
 )
-from perdure.node.snapshots.log_replay import trace
-from perdure.node.snapshots.log_tail import Tail
-from perdure.node.snapshots.restore import Backup, find_backup
+from perdure.node.snapshots.formats.log_tail import Tail
+from perdure.node.snapshots.restore.log_replay import trace
+from perdure.node.snapshots.restore.restore import Backup, find_backup
 
 
 class RestoreMonitor:

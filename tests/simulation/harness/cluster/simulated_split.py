@@ -43,16 +43,16 @@ from perdure.node.config.model import ClusterConfig, Config
 from perdure.node.config.values import Address
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.scrubber import touch_partitions
-from perdure.node.snapshots.generations import OwnGeneration
+from perdure.node.snapshots.destination.generations import OwnGeneration
+from perdure.node.snapshots.formats.saved_registers import SPLIT_KEY
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.formats.table_backup import UnpackedTables
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.saved_registers import SPLIT_KEY
+from perdure.node.snapshots.restore.snapshot_source import SnapshotSource, SnapshotStore
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import SnapshotSet
-from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore
-from perdure.node.snapshots.table_backup import UnpackedTables
-from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.node.split import split_state
 from perdure.node.split.split_protocol import SplitParticipant
 from perdure.node.split.split_state import Phase, SplitState, stage_of

@@ -11,7 +11,8 @@ from types import ModuleType
 
 from perdure.cluster.log import group_commit, segment_log
 from perdure.cluster.protocol import sequencer
-from perdure.node.invoker import backlog, effect_batches
+from perdure.node.invoker.protocol import effect_batches
+from perdure.node.invoker.scheduling import backlog
 from perdure.node.partition import outbox_sender, processor, timer_queues, timers
 
 OVERRIDES: tuple[tuple[ModuleType, str, tuple[int, ...]], ...] = (

@@ -1,4 +1,4 @@
-"""Images of a partition's tables in memory; simulates node/snapshots/table_backup.py."""
+"""Images of a partition's tables in memory; simulates node/snapshots/formats/table_backup.py."""
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
@@ -9,8 +9,8 @@ from tests.simulation.harness.environment.ports import SimTables
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import SnapshotDamaged
 from perdure.engine.tables.meta import META_KEY, Meta
-from perdure.node.snapshots.row_chunks import ChunkSizes, Row
-from perdure.node.snapshots.table_backup import ImagePart
+from perdure.node.snapshots.formats.row_chunks import ChunkSizes, Row
+from perdure.node.snapshots.formats.table_backup import ImagePart
 
 SMALL_CHUNKS = ChunkSizes(chunk_bytes_min=64, pack_bytes=16_384)
 """Sizes at which snapshots of small tables share packs."""

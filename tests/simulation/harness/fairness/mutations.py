@@ -27,7 +27,7 @@ MUTATIONS = [
     Mutation("a retry frees its session", "node.invoker.invoker.Invoker.is_crowded", _nothing, 1),
     Mutation(
         "a retry queues for a worker from when it is due",
-        "node.invoker.placement.WorkerPlacement._ready_at_ms",
+        "node.invoker.session.placement.WorkerPlacement._ready_at_ms",
         lambda _, row: row.spec.created_at_ms,
         2,
     ),

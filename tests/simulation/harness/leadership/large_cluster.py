@@ -29,8 +29,8 @@ from tests.simulation.harness.leadership.simulated_leadership import (
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import ObjectStoreUnavailable, PartitionUnavailable, PerdureError
 from perdure.core.limits import FD_TICK_MS
-from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
-from perdure.node.snapshots.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
+from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
+from perdure.node.snapshots.sets.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
 
 SETS_MAX = 30
 RETRY_SECONDS = 0.5  # instead of the scheduler's 30, to keep the run short

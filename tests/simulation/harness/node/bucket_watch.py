@@ -17,8 +17,8 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
 from perdure.engine.tables.keys import split_outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import inbound_counter, outbox_counter
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_format import (
     SETS_PREFIX,
     Latest,
     Manifest,

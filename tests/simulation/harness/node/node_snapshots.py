@@ -25,11 +25,11 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS, Faults, Nod
 from perdure.core.errors import PerdureError
 from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.node.runtime.scrubber import touch_partitions
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
+from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 
 
 @dataclass

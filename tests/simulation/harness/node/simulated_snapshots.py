@@ -32,17 +32,17 @@ from perdure.core.errors import PerdureError, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
-from perdure.node.snapshots import snapshot_files
-from perdure.node.snapshots.policy import Published
-from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
-from perdure.node.snapshots.snapshot_files import SnapshotOwner
-from perdure.node.snapshots.snapshot_format import (
+from perdure.node.snapshots.formats import snapshot_files
+from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     latest_key,
     pack_key,
     parse_pack_key,
     parse_snapshot_key,
 )
+from perdure.node.snapshots.policy import Published
+from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 
 PARTITION = 3
 OWNER = SnapshotOwner(fingerprint="f" * 32, cluster="sim", partition_count=8, software="sim")

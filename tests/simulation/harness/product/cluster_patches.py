@@ -19,8 +19,8 @@ from tests.simulation.harness.product.manifests import cached_schemas
 from perdure.cluster.protocol import controller
 from perdure.core.clock import Clock
 from perdure.core.entropy import SystemEntropy
-from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.worker_credit import WorkerCredit
+from perdure.node.invoker.capacity.worker_credit import WorkerCredit
+from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.workers import workers
 from perdure.sdk.client import async_client
 from perdure.sdk.runtime.stream_address import local_servers

@@ -38,13 +38,13 @@ from perdure.engine.tables.invocations import Lineage, Spec, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
-from perdure.node.invoker import start_checks, step_owners
-from perdure.node.invoker.blocking_callers import BlockingCallers
-from perdure.node.invoker.gone_hosts import GoneHosts
-from perdure.node.invoker.invocation_session import InvocationSession
-from perdure.node.invoker.placement import WorkerPlacement
-from perdure.node.invoker.retry_permits import RetryPermits
-from perdure.node.invoker.unstarted import KnownStarts
+from perdure.node.invoker.scheduling.blocking_callers import BlockingCallers
+from perdure.node.invoker.session import start_checks, step_owners
+from perdure.node.invoker.session.gone_hosts import GoneHosts
+from perdure.node.invoker.session.invocation_session import InvocationSession
+from perdure.node.invoker.session.placement import WorkerPlacement
+from perdure.node.invoker.session.retry_permits import RetryPermits
+from perdure.node.invoker.session.unstarted import KnownStarts
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration

@@ -42,7 +42,7 @@ from perdure.engine.commands.commands import Cancel, Invoke, Kill
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
 from perdure.node.invoker.interfaces import DeploymentCaller, Workers
-from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.registry.catalogue import Catalogue, Defaults
 from perdure.sdk.serving import connecting, endpoint
 from perdure.sdk.steps import step_attempt

@@ -13,8 +13,8 @@ from tests.simulation.harness.workers.worker_history import (
 
 from perdure.core.ids import InvocationId
 from perdure.engine.tables.invocations import Worker
-from perdure.node.invoker.step_owners import StepOwners
-from perdure.node.invoker.waiting_steps import WaitingSteps
+from perdure.node.invoker.session.step_owners import StepOwners
+from perdure.node.invoker.session.waiting_steps import WaitingSteps
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.serving.sticky_work import StickyInvocations

@@ -23,7 +23,7 @@ from tests.simulation.harness.workers.worker_program import WORKER
 
 from perdure import App
 from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS
-from perdure.node.invoker.service_clients import ServiceCaller
+from perdure.node.invoker.clients.service_clients import ServiceCaller
 from perdure.node.registry.catalogue import Catalogue, locate
 from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
 from perdure.node.workers.workers import Workers

@@ -18,7 +18,7 @@ from django.db import connections
 
 from perdure.core.import_path import python_path
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX
-from perdure.core.warning_options import ignored_warnings
+from perdure.core.processes.warning_options import ignored_warnings
 from perdure.django.backend import Backend, find_outboxes
 from perdure.django.outbox import HANDLER, TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe_beside

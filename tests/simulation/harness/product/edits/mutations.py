@@ -7,7 +7,7 @@ from tests.simulation.harness.product.edits import stories as s
 from tests.simulation.harness.product.edits.statements import Charge, Receive, Sleep
 from tests.simulation.harness.product.mutations import Mutation
 
-from perdure.node.invoker import start_message
+from perdure.node.invoker.protocol import start_message
 from perdure.sdk.api.definitions import Definitions
 from perdure.sdk.runtime.guard_places import OldBranch
 from perdure.sdk.runtime.trials import TrialResult

@@ -1,0 +1,1 @@
+"""Commands for invocations and their data."""

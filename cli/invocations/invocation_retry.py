@@ -1,0 +1,279 @@
+"""``perdure invocations retry``: retries failed invocations, each at most once."""
+
+import shlex
+from collections.abc import Iterator
+from typing import cast
+
+import click
+from click.core import ParameterSource
+
+from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.invocations.invocation_selection import (
+    Selection,
+    dry_run_option,
+    filters,
+    label_option,
+)
+from perdure.cli.node_release import check_release, supports
+from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
+from perdure.cli.output import print_error, print_message
+from perdure.core.clock import SystemClock
+from perdure.core.durations import parse_duration
+from perdure.core.labels import parse_labels
+from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.core.timestamps import format_time
+from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RETRY_FACTS
+
+_PATH = "/internal/invocations_batch_operations"
+_LISTS = ("succeeded", "skipped", "failed", "warnings", "pending_callers")
+# Longer lists would push the counts off the screen.
+_SHOWN_MAX = 20
+_REPEATS_STEPS = (
+    "A retry from the start runs completed steps again, with new idempotency keys. "
+    "To keep their results, add --from-failure."
+)
+
+
+@click.command()
+@click.argument("ids", metavar="[ID...]", type=identifier, nargs=-1)
+@click.option(
+    "--from-failure",
+    is_flag=True,
+    help="Continue each invocation from its failure, without repeating completed steps or calls.",
+)
+@click.option("--service", metavar="NAME", help="Select invocations of this service.")
+@click.option("--handler", metavar="NAME", help="Select invocations of this handler.")
+@click.option("--key", metavar="KEY", help="Select invocations with this object or workflow key.")
+@click.option(
+    "--status",
+    type=click.Choice(("failed", "cancelled", "killed"), case_sensitive=False),
+    multiple=True,
+    help="Select invocations with this outcome. May be repeated.  [default: failed]",
+)
+@click.option(
+    "--since",
+    metavar="DURATION",
+    help="Select invocations that finished within this period, such as 2h or 1d.",
+)
+@label_option
+@click.option(
+    "--include",
+    type=click.Choice(("handled", "superseded", "cancelled", "unverified", "saga_succeeded")),
+    multiple=True,
+    help="Also retry invocations that are skipped by default: the caller handled the failure "
+    "(handled), a newer call replaced it (superseded), it failed after a cancellation (cancelled), "
+    "it can't be checked for skipped compensations or at-most-once steps (unverified), or it would "
+    "repeat a saga that succeeded (saga_succeeded). May be repeated.",
+)
+@dry_run_option
+@confirm_option
+@admin_options
+def retry(
+    context: CliContext,
+    ids: tuple[str, ...],
+    from_failure: bool,
+    status: tuple[str, ...],
+    since: str | None,
+    label: tuple[str, ...],
+    include: tuple[str, ...],
+    dry_run: bool,
+    yes: bool,
+    **target: str | None,
+) -> None:
+    """Retry failed invocations on the latest code.
+
+    With --from-failure, completed steps keep their results, and a failed step runs again with the
+    same idempotency key. Without it, each invocation starts over, so completed steps run again with
+    new idempotency keys.
+
+    Pass invocation ids, or select invocations with the filter options. Each invocation is retried
+    at most once, so it is safe to run the command again. Work that is no longer wanted, or isn't
+    safe to repeat, is skipped and reported.
+    """
+    query = filters(target["service"], target["handler"], target["key"], status, label)
+    if since is not None:
+        query["completed_after"] = _time_before(since)
+    if bool(ids) == bool(query):
+        raise click.UsageError("pass either invocation ids or filters such as --since")
+    if from_failure:
+        check_release(context, "--from-failure", CONTINUED_FAILURES)
+    check_release(context, "retry")
+    if dry_run or include:
+        check_release(context, "--dry-run" if dry_run else "--include", RETRY_FACTS)
+    chosen = [*dict.fromkeys(ids)]
+    if not ids:
+        chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
+        if chosen and not dry_run:
+            confirm(_make_question(len(chosen), from_failure), yes)
+    if ids or "handler" in query:
+        include = (*include, "handled")
+    if ids or "cancelled" in status:
+        include = (*include, "cancelled")
+    _retry_and_report(context, chosen, include, dry_run, from_failure)
+
+
+def _make_question(count: int, from_failure: bool) -> str:
+    if from_failure:
+        return f"Continue up to {count} invocations from their failure?"
+    return f"{_REPEATS_STEPS}\nRetry up to {count} invocations from the start?"
+
+
+def _retry_and_report(
+    context: CliContext,
+    chosen: list[str],
+    include: tuple[str, ...],
+    dry_run: bool,
+    from_failure: bool,
+) -> None:
+    path = f"{_PATH}/{'continue' if from_failure else 'retry'}{'/preview' if dry_run else ''}"
+    found: dict[str, list[Document]] = {name: [] for name in _LISTS}
+    selected: list[str] = []
+    callees = 0
+    for response in _send_batches(context, path, chosen, include):
+        callees += cast(int, response.get("callees", 0))
+        selected += cast(list[str], response.get("selected", []))
+        for name, rows in found.items():
+            rows.extend(rows_of(response, name))
+    callers = {str(row["caller_id"]) for row in found.pop("pending_callers")}
+    unselected = sorted(callers.difference(chosen))
+    for row in found["failed"]:
+        print_error(str(row["error"]), None, where=str(row["invocation_id"]))
+
+    def show() -> None:
+        for id in selected:
+            click.echo(id)
+        outcome = "continued" if from_failure else "started"
+        if callees:
+            outcome += f", along with {callees} failed {'call' if callees == 1 else 'calls'}"
+        if dry_run:
+            print_message(f"retry: {len(selected)} of {len(chosen)} would be {outcome} (dry run)")
+        else:
+            print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} {outcome}")
+        if selected and not from_failure:
+            print_message(_REPEATS_STEPS)
+        _show_notes(found["skipped"], found["warnings"])
+        if unselected:
+            print_message("Some calls are repeated only if you also retry their callers:")
+            print_message(_format_command(unselected))
+
+    advice = {"unselected_callers": unselected} if unselected else {}
+    preview = {"dry_run": True, "selected": selected} if dry_run else {}
+    continued = {"from_failure": True, "callees": callees} if from_failure else {}
+    context.emit({"operation": "retry", **found, **continued, **advice, **preview}, show)
+    if found["failed"]:
+        raise click.exceptions.Exit(1)
+
+
+def _send_batches(
+    context: CliContext, path: str, chosen: list[str], include: tuple[str, ...]
+) -> Iterator[Document]:
+    """Sends the invocations as the batches of a single bulk retry, and yields the outcomes."""
+    locks = _read_order(context, chosen)
+    batches = [*_batches([*locks])]
+    cursor: object = None
+    # Nodes before 0.9 return no cursor, and forget which objects have a call that is compensating.
+    held: dict[str, Document] = {}
+    for ids in batches:
+        skipped = [{**held[locks[id]], "invocation_id": id} for id in ids if locks[id] in held]
+        yield {"skipped": skipped}
+        if not (batch := [id for id in ids if locks[id] not in held]):
+            continue
+        body: Document = {"invocation_ids": batch, "include": [*include]}
+        if ids is not batches[-1]:
+            body["has_more"] = True
+        if cursor is not None:
+            body["cursor"] = cursor
+        response = context.client.request("POST", path, body).document
+        yield response
+        if (cursor := response.get("cursor")) is None:
+            for row in rows_of(response, "skipped"):
+                lock = locks.get(str(row["invocation_id"]))
+                if lock and row.get("code") == "compensating":
+                    held[lock] = row
+
+
+def _batches(ids: list[str]) -> Iterator[list[str]]:
+    for start in range(0, len(ids), BATCH_INVOCATIONS_MAX):
+        yield ids[start : start + BATCH_INVOCATIONS_MAX]
+
+
+def _read_order(context: CliContext, ids: list[str]) -> dict[str, str]:
+    """Maps ids to their objects' locks, in retry order. A single batch is left to the node."""
+    locks = dict.fromkeys(ids, "")
+    if len(ids) <= BATCH_INVOCATIONS_MAX or not supports(context, RETRY_FACTS):
+        return locks
+    ranks: dict[object, list[int]] = {}
+    for batch in _batches(ids):
+        body: Document = {"invocation_ids": batch}
+        response = context.client.request("POST", "/internal/retries/positions", body).document
+        for row in rows_of(response, "positions"):
+            if "error" in row:
+                raise click.ClickException(f"nothing was retried: {row['error']}")
+            ranks[row["id"]] = cast(list[int], row["rank"])
+            locks[str(row["id"])] = str(row.get("lock", ""))
+    return {id: locks[id] for id in sorted(ids, key=lambda id: ranks.get(id, []))}
+
+
+def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:
+    for reason, rows in _by_reason(skipped).items():
+        print_message(f"{len(rows)} skipped: {reason}")
+        _show_list([row["invocation_id"] for row in rows if row.get("needs_review")])
+        if kind := rows[0].get("include"):
+            print_message(f"  To include them: {_command_including(str(kind))}")
+    for reason, rows in _by_reason(warnings).items():
+        print_message(f"{len(rows)} with a warning: {reason}")
+        if rows[0]["code"] == "newer_calls":  # Once retried, these keys can't be listed again.
+            for target in dict.fromkeys(row["target"] for row in rows):
+                print_message(f"  {target}")
+        else:
+            _show_list([f"{row['invocation_id']}  {row['target']}" for row in rows])
+
+
+def _show_list(items: list[object]) -> None:
+    for item in items[:_SHOWN_MAX]:
+        print_message(f"  {item}")
+    if len(items) > _SHOWN_MAX:
+        print_message(f"  and {len(items) - _SHOWN_MAX} more (--json lists them all)")
+
+
+def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:
+    groups: dict[object, list[Document]] = {}
+    for row in rows:
+        groups.setdefault(row["reason"], []).append(row)
+    return groups
+
+
+def _command_including(kind: str) -> str:
+    """Returns a command with the current selection that doesn't skip invocations of ``kind``."""
+    given = click.get_current_context().params
+    words = [*given["ids"]]
+    for name in ("service", "handler", "key", "since"):
+        if given[name] is not None:
+            words += (f"--{name}", given[name])
+    labels = ("=".join(pair) for text in given["label"] for pair in parse_labels(text))
+    repeated = {"status": given["status"], "label": labels, "include": (*given["include"], kind)}
+    for name, values in repeated.items():
+        for value in values:
+            words += (f"--{name}", value)
+    return _format_command(words)
+
+
+def _format_command(selection: list[str]) -> str:
+    """Returns a command that retries another selection in the same way, and on the same node."""
+    command = click.get_current_context()
+    given = command.params
+    words = ["perdure", "invocations", "retry", *selection]
+    if given["from_failure"]:
+        words.append("--from-failure")
+    if command.get_parameter_source("admin_url") is ParameterSource.COMMANDLINE:
+        words += ("--admin-url", given["admin_url"])
+    if given["dry_run"]:
+        words.append("--dry-run")
+    return shlex.join(words)
+
+
+def _time_before(duration: str) -> str:
+    try:
+        return format_time(max(SystemClock().now_ms() - parse_duration(duration), 0))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--since") from error

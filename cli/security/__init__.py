@@ -1,0 +1,1 @@
+"""Commands for keys, certificates and the audit log."""

@@ -1,0 +1,1 @@
+"""Starts, supervises and measures child processes."""

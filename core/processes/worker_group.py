@@ -1,0 +1,296 @@
+"""Keeps a fixed number of workers running, for ``perdure up FILE`` and ``perdure run``.
+
+Each name, such as ``handlers-1``, has one *current* worker, which is restarted if it exits. To
+replace a worker gracefully, the group starts a candidate, waits until that is ready, makes it the
+current one, and tells its predecessor to drain.
+"""
+
+import asyncio
+import signal
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from perdure.core import limits
+from perdure.core.clock import Clock
+from perdure.core.processes.supervisor_link import Report
+from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
+from perdure.core.retry import RestartBackoff
+from perdure.core.structured_logging import logger
+
+log = logger("handlers")
+
+# The backoff for restarting a worker that has exited.
+HANDLER_RESTART_MS_INITIAL = 200
+HANDLER_RESTART_MS_MAX = 30_000
+# Recycling waits while a worker has this many predecessors that are still draining. Otherwise a low
+# limit and long steps would lead to one process per step.
+HANDLER_DRAINING_MAX = 4
+
+
+_backoff = partial(RestartBackoff, HANDLER_RESTART_MS_INITIAL, HANDLER_RESTART_MS_MAX)
+
+
+class WorkerGroup:
+    """Keeps ``count`` worker processes running, restarting or replacing them as needed.
+
+    Each worker runs ``command``. ``outputs`` maps the file descriptors to capture (1, 2 or both) to
+    callbacks that receive the workers' output.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        count: int,
+        grace_s: float,
+        clock: Clock,
+        outputs: Mapping[int, Show],
+        env: Mapping[str, str] | None = None,
+    ) -> None:
+        self.has_started = False
+        """Set by ``perdure run`` once all workers have become ready."""
+        self.last_failure = ""
+        """Why a current worker last exited or failed to start."""
+        self.reload_failure = ""
+        """Why the last reload failed, unless it succeeded."""
+        self.on_crash: Callable[[WorkerProcess], bool] = lambda _: True
+        """Called when a current worker has exited. Returns whether to restart it."""
+        self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
+        """Returns extra environment variables for the next worker, or raises ``WorkerFailed``."""
+        self.shares_stdin = False
+        """Set this to let the next worker inherit stdin, as debuggers need. It is then reset."""
+        self._command, self._env, self._outputs = command, env or {}, outputs
+        self._grace_s = grace_s
+        self._clock = clock
+        self._backoffs = {f"handlers-{number + 1}": _backoff() for number in range(count)}
+        self._current = dict[str, WorkerProcess]()
+        self._restarts = dict[str, asyncio.Task[None]]()
+        self._watchers = dict[WorkerProcess, asyncio.Task[None]]()  # One per live worker.
+        self._recyclers = dict[WorkerProcess, asyncio.Task[None]]()
+        self._changed = asyncio.Event()
+        self._reloading = asyncio.Lock()
+        self._is_stopping = False
+
+    @property
+    def workers(self) -> list[WorkerProcess]:
+        """All live workers, including those that are starting or draining."""
+        return [*self._watchers]
+
+    @property
+    def serving(self) -> list[WorkerProcess]:
+        """The workers that are ready for new work, as opposed to starting or draining."""
+        return [worker for worker in self._current.values() if worker.is_ready]
+
+    def fork_first(self) -> int | None:
+        """Starts the first worker by forking, which saves launching another interpreter.
+
+        Call this before creating an event loop. Returns None in the parent. In the child, it
+        returns the file descriptor to pass to ``SupervisorLink``.
+        """
+        with suppress(OSError):  # ``start`` retries
+            worker = WorkerProcess(next(iter(self._backoffs)), self._outputs)
+            if (channel := worker.fork()) is not None:
+                return channel
+            self._current[worker.name] = worker
+        return None
+
+    def start(self) -> None:
+        """Starts the workers, without waiting for them."""
+        for name in self._backoffs:
+            if name in self._current:
+                self._adopt(self._current[name])
+            else:
+                self._restarts[name] = asyncio.create_task(self._restart(name, 0))
+
+    async def wait_until(self, condition: Callable[[], object]) -> None:
+        """Waits until ``condition`` is true, checking it whenever a worker's state changes."""
+        while not condition():
+            await self._changed.wait()
+
+    async def reload(self, timeout_s: float) -> tuple[list[int], list[int]]:
+        """Replaces all workers gracefully. Returns the pids of the new and the draining workers.
+
+        If the reload fails or is cancelled, the old workers keep serving.
+
+        Raises:
+            WorkerFailed: A new worker failed to become ready.
+        """
+        async with self._reloading:
+            try:
+                started = await self._replace([*self._backoffs], timeout_s)
+            except WorkerFailed as error:
+                self.reload_failure = str(error)
+                log.error("handlers.reload.failed", reason=error)
+                raise
+        self.reload_failure = ""
+        log.report("handlers.reloaded", workers=len(started))
+        draining = [each for each in self._watchers if each.is_ready and each not in started]
+        return [each.child.pid for each in started], [each.child.pid for each in draining]
+
+    def kill_all(self) -> None:
+        """Kills all workers immediately, which also ends any wait in ``stop``."""
+        for worker in self._watchers:
+            worker.child.kill()
+
+    async def stop(self) -> None:
+        """Stops all workers, including draining ones, and waits for them to exit.
+
+        Running steps have until the end of the grace period to finish.
+        """
+        self._is_stopping = True
+        self._notify()
+        for restart in self._restarts.values():
+            restart.cancel()
+        for recycler in self._recyclers.values():
+            recycler.cancel()
+        for worker in self._watchers:
+            self._terminate(worker)
+        await self.wait_until(lambda: not self._watchers)
+
+    # --- Starting and restarting ------------------------------------------------------------------
+
+    def _spawn(self, name: str, variables: Mapping[str, str]) -> WorkerProcess:
+        worker = WorkerProcess(name, self._outputs)
+        worker.spawn(self._command, {**self._env, **variables}, shares_stdin=self.shares_stdin)
+        self.shares_stdin = False
+        self._adopt(worker)
+        return worker
+
+    def _adopt(self, worker: WorkerProcess) -> None:
+        worker.on_report = partial(self._on_report, worker)
+        self._watchers[worker] = asyncio.create_task(self._watch(worker), name=worker.name)
+        log.info("handlers.started", process=worker.name, pid=worker.child.pid)
+
+    async def _restart(self, name: str, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        try:
+            self._current[name] = self._spawn(name, await self.fetch_environment())
+        except (OSError, WorkerFailed) as error:  # Usually a temporary shortage or outage.
+            self.last_failure = f"a worker can't be started: {error}"
+            delay_ms = self._restart_later(name, 0)
+            log.error("handlers.start.failed", process=name, reason=error, restart_ms=delay_ms)
+
+    def _restart_later(self, name: str, lifetime_s: float) -> float:
+        delay_ms = self._backoffs[name].next_delay_ms(lifetime_s)
+        self._restarts[name] = asyncio.create_task(self._restart(name, delay_ms / 1000))
+        return delay_ms
+
+    async def _watch(self, worker: WorkerProcess) -> None:
+        started = self._clock.monotonic()
+        code, name = await worker.watch(), worker.name
+        del self._watchers[worker]
+        self._notify()
+        if (recycler := self._recyclers.pop(worker, None)) is not None:
+            recycler.cancel()
+        if self._is_stopping:
+            return
+        if self._current.get(name) is not worker:
+            if worker.services is not None:
+                log.info("handlers.retired", process=name, pid=worker.child.pid, code=code)
+            return
+        del self._current[name]
+        self.last_failure = worker.describe_failure()
+        if self.on_crash(worker):
+            delay_ms = self._restart_later(name, self._clock.monotonic() - started)
+            log.error("handlers.ended", process=name, code=code, restart_ms=delay_ms)
+
+    def _on_report(self, worker: WorkerProcess, report: Report, text: str) -> None:
+        if report is Report.REPLACE and worker not in self._recyclers and not self._is_stopping:
+            self._recyclers[worker] = asyncio.create_task(self._recycle(worker, text))
+        elif report is Report.STOPPED:  # a thread that never ends would keep the process alive
+            _kill_after(worker, limits.HANDLER_EXIT_MS / 1000)
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def _terminate(self, worker: WorkerProcess) -> None:
+        worker.child.signal(signal.SIGTERM)
+        grace_s = self._grace_s if worker.services is not None else 0
+        _kill_after(worker, grace_s + limits.HANDLER_EXIT_MS / 1000)
+
+    # --- Graceful replacement ---------------------------------------------------------------------
+
+    async def _recycle(self, worker: WorkerProcess, reason: str) -> None:
+        """Replaces a worker that has asked to be replaced, retrying with backoff.
+
+        The old worker keeps serving until its replacement is ready.
+        """
+        name, backoff = worker.name, _backoff()
+
+        def is_due() -> bool:
+            namesakes = sum(each.name == name for each in self._watchers)
+            return self._current.get(name) is worker and namesakes <= HANDLER_DRAINING_MAX
+
+        while True:
+            await self.wait_until(is_due)
+            try:
+                await self._replace([name], limits.HANDLER_READY_MS / 1000)
+            except WorkerFailed as error:
+                delay_ms = backoff.next_delay_ms(0)
+                log.error("handlers.recycle.failed", process=name, reason=error, retry_ms=delay_ms)
+                await asyncio.sleep(delay_ms / 1000)
+            else:
+                log.info("handlers.recycled", process=name, pid=worker.child.pid, reason=reason)
+                return
+
+    async def _replace(self, names: Sequence[str], timeout_s: float) -> list[WorkerProcess]:
+        """Starts replacements for the named workers, and returns them once all are ready.
+
+        Only then are the old workers told to drain. If any replacement fails, all of the old
+        workers keep serving, and ``WorkerFailed`` is raised.
+        """
+        candidates = list[WorkerProcess]()
+
+        def find_failure() -> str:
+            if self._is_stopping:
+                return "the workers are shutting down"
+            return next(filter(None, (each.describe_failure() for each in candidates)), "")
+
+        try:
+            async with asyncio.timeout(timeout_s):
+                variables = await self.fetch_environment()
+                if not self._is_stopping:
+                    candidates.extend(self._spawn(name, variables) for name in names)
+                await self.wait_until(
+                    lambda: find_failure() or all(each.is_ready for each in candidates)
+                )
+            if failure := find_failure():
+                raise WorkerFailed(failure)
+            for candidate in candidates:
+                self._promote(candidate)
+        except TimeoutError:
+            raise WorkerFailed(f"a new worker wasn't ready within {timeout_s:g} seconds") from None
+        except OSError as error:
+            raise WorkerFailed(f"a worker can't be started: {error}") from error
+        finally:
+            for candidate in candidates:
+                if self._current.get(candidate.name) is not candidate:
+                    self._retire(candidate)
+        return candidates
+
+    def _promote(self, candidate: WorkerProcess) -> None:
+        if (restart := self._restarts.pop(candidate.name, None)) is not None:
+            restart.cancel()
+        if (former := self._current.get(candidate.name)) is not None:
+            self._retire(former)
+        self._current[candidate.name] = candidate
+        self._notify()
+
+    def _retire(self, worker: WorkerProcess) -> None:
+        if self._recyclers.get(worker) not in (None, asyncio.current_task()):
+            self._recyclers[worker].cancel()
+        if worker.is_ready:
+            worker.drain()
+        else:
+            self._terminate(worker)
+
+
+async def _no_variables() -> Mapping[str, str]:
+    return {}
+
+
+def _kill_after(worker: WorkerProcess, delay_s: float) -> None:
+    """Kills a worker if it is still running after the delay."""
+    asyncio.get_running_loop().call_later(delay_s, worker.child.kill)

@@ -1,0 +1,1 @@
+"""Calls services on AWS Lambda."""

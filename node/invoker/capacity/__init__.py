@@ -1,0 +1,1 @@
+"""Limits on concurrent attempts, on workers' slots and on memory."""

@@ -1,0 +1,1 @@
+"""Connects to services, and discovers what they offer."""

@@ -1,0 +1,1 @@
+"""The parts of the invoker that decide which invocations get a session."""

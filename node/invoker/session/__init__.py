@@ -1,0 +1,1 @@
+"""One invocation's consecutive attempts, and the choice of a worker for each."""

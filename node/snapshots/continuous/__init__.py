@@ -1,0 +1,1 @@
+"""Continuous backup, which uploads increments between snapshot sets."""

@@ -1,0 +1,121 @@
+"""Uploads a chain of increments. A single node and a cluster differ in how they collect them."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from functools import partial
+
+from perdure.core.errors import SnapshotForeign
+from perdure.core.executor import Executor, run_in_executor
+from perdure.core.retry import Backoff
+from perdure.core.structured_logging import logger
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue, Cut
+from perdure.node.snapshots.formats.increment_format import (
+    Increment,
+    encode_increment,
+    increment_key,
+)
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, SnapshotSet
+from perdure.node.snapshots.status import BackupStatistics
+from perdure.storage.object_store import ObjectStore
+
+log = logger("snapshots")
+
+# Retry delays after a failed upload.
+INCREMENT_RETRY_INITIAL_MS = 100
+INCREMENT_RETRY_MS_MAX = 5_000
+
+
+class ChainWriter(ABC):
+    """The part of continuous backup that the snapshot scheduler and the object store see."""
+
+    def __init__(self, store: ObjectStore, thread: Executor, queue: BackupQueue) -> None:
+        self._store = store
+        self._thread = thread
+        self._queue = queue
+        self._uploading: ChainPosition | None = None
+        self._stored_count = 0
+        self._failure: str | None = None
+        self._increment_closed = asyncio.Event()
+
+    @property
+    @abstractmethod
+    def is_active(self) -> bool:
+        """Whether changes should be backed up between sets."""
+
+    @abstractmethod
+    def statistics(self) -> BackupStatistics: ...
+
+    @abstractmethod
+    def on_set_lost(self) -> None: ...
+
+    def on_set_saved(self, cut: Cut) -> None:
+        self._queue.on_set_saved(cut)
+        self._on_progress()
+
+    def needs_set(self, newest: SnapshotSet | None) -> bool:
+        """Returns whether new records can't be restored until another set is taken."""
+        chain, position = self._queue.chain, newest.log if newest else None
+        is_linked = chain and position and chain.has_set and position.chain == chain.name
+        return self.is_active and not is_linked
+
+    async def is_last_begun(self, document: SnapshotSet) -> bool:
+        """Returns False if a later chain may be uploading increments before its first set."""
+        return not self.needs_set(document)
+
+    def pending_positions(self) -> list[ChainPosition]:
+        """Returns the increments that are being uploaded, queued or filled."""
+        chain = self._queue.chain
+        queued = (each.increment.position for each in self._queue.closed)
+        positions = (self._uploading, *queued, chain.next_position if chain else None)
+        return [each for each in positions if each is not None]
+
+    async def find_pending(self) -> list[ChainPosition]:
+        """Returns the ``pending_positions`` of whichever node writes the chain."""
+        return self.pending_positions()
+
+    def _on_progress(self) -> None:  # noqa: B027 (only a cluster has other nodes to tell)
+        """Called when more changes have become restorable."""
+
+    def _abandon_chain(self, reason: str) -> None:
+        log.error("snapshots.backup.interrupted", reason=reason)
+        self._end_chain()
+
+    def _end_chain(self) -> None:
+        self._queue.abandon_chain()
+        self._failure = None  # The scheduler reports why it can't take the next set.
+
+    async def _upload_closed(self, retried: tuple[type[Exception], ...]) -> None:
+        """Uploads the closed increments in order, until an error occurs that isn't ``retried``."""
+        backoff = Backoff(INCREMENT_RETRY_INITIAL_MS, INCREMENT_RETRY_MS_MAX)
+        while self._queue.closed:
+            try:
+                await self._upload_oldest()
+                backoff.reset()
+            except SnapshotForeign as error:
+                self._abandon_chain(str(error))
+            except Exception as error:  # bulkhead: a failing backup must not stop the partitions
+                if self._failure is None:
+                    log.warning("snapshots.backup.failed", reason=str(error))
+                self._failure = str(error)
+                if not isinstance(error, retried):
+                    return
+                await asyncio.sleep(backoff.next_delay_ms() / 1000)
+
+    async def _upload_oldest(self) -> None:
+        queued = self._queue.closed[0]
+        self._uploading = queued.increment.position
+        try:
+            await run_in_executor(self._thread, partial(self._put, queued.increment))
+        finally:
+            self._uploading = None
+        self._queue.on_stored(queued)
+        self._stored_count += 1
+        if self._failure is not None:
+            self._failure = None
+            log.info("snapshots.backup.recovered")
+        if queued.chain.has_set:
+            self._on_progress()
+
+    def _put(self, increment: Increment) -> None:
+        # Every write to this key has the same content, so it needs no condition.
+        self._store.put(increment_key(increment.position), encode_increment(increment))

@@ -1,0 +1,1 @@
+"""Establishes who may write to a destination, and whether it can be trusted."""

@@ -1,0 +1,179 @@
+"""Decides whether a single node may write to its generation, which its copies would also use.
+
+```
+chain.json      names the first chain of the run that may write; replaced by compare-and-set
+```
+
+Everything here does blocking I/O. See "Copies of a data directory" in DESIGN.md.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from threading import Lock
+
+from perdure.core.errors import (
+    ObjectStoreRefused,
+    ObjectStoreUnavailable,
+    SnapshotDamaged,
+    SnapshotForeign,
+    SnapshotsUnavailable,
+)
+from perdure.node.snapshots.destination.run_history import RunHistory, write_history
+from perdure.node.snapshots.formats.increment_format import (
+    Increment,
+    chain_name,
+    decode_increment,
+    increment_key,
+    run_of,
+)
+from perdure.node.snapshots.formats.log_tail import list_increments_from
+from perdure.node.snapshots.formats.snapshot_files import list_sets, read_latest
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition, Document, decode, encode
+from perdure.storage.data_directory import RUNS_FILE
+from perdure.storage.disk import Disk
+from perdure.storage.encrypted_store import SealedStore
+from perdure.storage.object_store import ABSENT, ConditionFailed, Contended, Match, ObjectStore
+
+CLAIM_KEY = "chain.json"
+# How many of a chain's last increments are compared with the log. The very last may be empty, or
+# hold only the backlog of one partition.
+INCREMENTS_COMPARED = 4
+
+_OTHER_COPY = "another copy of this node's data directory has started backing up to the destination"
+_OLDER_COPY = "the destination holds work that this node lacks, so it runs on an older copy"
+
+
+class ChainClaim(Document, frozen=True, kw_only=True):
+    """The contents of ``chain.json``. It isn't encrypted, because it must outlive every key."""
+
+    chain: str
+
+
+class Ownership:
+    """Records the last run of ``history`` on disk, and guards its writes to the destination.
+
+    A node without chains respects the claims of others, but makes none.
+    """
+
+    def __init__(
+        self, disk: Disk, history: RunHistory, url: str, fingerprint: str, *, has_chains: bool
+    ) -> None:
+        self.run = history.runs[-1]
+        self._disk = disk
+        self._history = history
+        self._url = url
+        self._fingerprint = fingerprint
+        self._chain = chain_name(self.run.epoch, 0, self.run.id) if has_chains else None
+        self._has_written = False
+        self._accepted: str | None = None  # the claim under which this run last wrote
+        self._file_lock = Lock()
+        self._is_recorded = write_history(disk, history)
+
+    def check(self, store: ObjectStore) -> None:
+        """Checks that this run may write to ``store``, and claims it if necessary.
+
+        This takes one request while the claim is unchanged. Any thread may call it.
+
+        Raises:
+            SnapshotForeign: The store holds a history that this node doesn't continue.
+            SnapshotsUnavailable: The run can't be recorded in the data directory.
+        """
+        stored = _plain(store).get(CLAIM_KEY)
+        claimed = _decode_claim(stored.content) if stored is not None else None
+        conflict = self._history.refusals.get(self._url)
+        if conflict is None and self._has_written and claimed == self._accepted:
+            return
+        if conflict is None or (stored is None and not any(self._published_lsns(store))):
+            conflict = self._find_conflict(store, claimed)
+        self._record(conflict)
+        if conflict is not None:
+            raise SnapshotForeign(
+                f"{conflict}. This node makes no backups, and leaves the existing ones untouched. "
+                "Make sure that only one copy is running. To continue from the backup, stop this "
+                "node, move its data directory away and run `perdure snapshots restore`. To keep "
+                "this node's data instead, give it a new snapshots.destination"
+            )
+        if not self._is_recorded:
+            raise SnapshotsUnavailable(
+                f"{RUNS_FILE} can't be written in the data directory: is the disk full?"
+            )
+        if self._chain is not None and claimed != self._chain:
+            claim = encode(ChainClaim(fingerprint=self._fingerprint, chain=self._chain))
+            try:
+                _plain(store).put(CLAIM_KEY, claim, Match(stored.etag) if stored else ABSENT)
+            except (ConditionFailed, Contended) as error:
+                # The rival may be a late write of this node's, so the retry decides afresh.
+                raise ObjectStoreUnavailable(f"{CLAIM_KEY} couldn't be written yet") from error
+        self._accepted, self._has_written = self._chain or claimed, True
+
+    def _record(self, conflict: str | None) -> None:
+        with self._file_lock:
+            refusals = {url: why for url, why in self._history.refusals.items() if url != self._url}
+            if conflict is not None:
+                refusals[self._url] = conflict
+            if refusals != self._history.refusals or not self._is_recorded:
+                self._history = RunHistory(self._history.runs, refusals)
+                self._is_recorded = write_history(self._disk, self._history)
+
+    def _find_conflict(self, store: ObjectStore, claimed: str | None) -> str | None:
+        history = self._history
+        if claimed is not None and history.is_foreign(*run_of(claimed), is_claimed=True):
+            return _OTHER_COPY
+        published = zip(self._published_lsns(store), self.run.lsns, strict=True)
+        if any(lsn > own for lsn, own in published) and not self._has_written:
+            return _OLDER_COPY
+        newest = next(list_sets(store, self._fingerprint), None)
+        if newest is not None and newest.members:
+            lsns = ((each.partition, each.snapshot.lsn) for each in newest.members)
+            if history.lacks(newest.members[0].snapshot.epoch, lsns):
+                return _OLDER_COPY
+        start = newest.log if newest is not None else None
+        starts = [*filter(None, (start, ChainPosition(claimed, 0) if claimed else None))]
+        known = sorted([*starts, *list_increments_from(store, start)])
+        # These differ if the newest chain has no set yet, or if release 0.8.0 wrote it.
+        for chain in sorted({each.chain for each in (*starts, *known[-1:])}):
+            epoch, id = run_of(chain)
+            if history.is_foreign(epoch, id):
+                return _OTHER_COPY
+            if epoch == self.run.epoch:
+                continue
+            for increment in self._read_end(store, max(p for p in known if p.chain == chain)):
+                lsns = ((each.partition, each.lsn) for each in increment.records)
+                if history.lacks(epoch, lsns, increment.register_changes):
+                    return _OLDER_COPY
+        return None
+
+    def _published_lsns(self, store: ObjectStore) -> Iterator[int]:
+        for partition in range(len(self.run.lsns)):
+            latest = read_latest(store, partition, self._fingerprint)
+            yield latest.newest_lsn if latest is not None else 0
+
+    def _read_end(self, store: ObjectStore, known: ChainPosition) -> Iterator[Increment]:
+        """Yields a chain's last increments. ``known`` may come from a stale listing."""
+        end = known.number + 1
+        while _plain(store).get(increment_key(ChainPosition(known.chain, end))) is not None:
+            end += 1
+        for number in reversed(range(end)[-INCREMENTS_COMPARED:]):
+            position = ChainPosition(known.chain, number)
+            key = increment_key(position)
+            # Neither damage nor a retired key may prevent the set that repairs the backup.
+            try:
+                if (stored := store.get(key)) is not None:
+                    yield decode_increment(stored.content, position, self._fingerprint)
+            except SnapshotDamaged:
+                continue
+            except ObjectStoreRefused:
+                if not isinstance(store, SealedStore) or store.key_id_of(key) in store.key_ids:
+                    raise
+
+
+def _decode_claim(content: bytes) -> str | None:
+    """Returns the claimed chain. A damaged claim is replaced like a lost one."""
+    with suppress(SnapshotDamaged, ValueError):
+        run_of(chain := decode(content, ChainClaim, CLAIM_KEY).chain)
+        return chain
+    return None
+
+
+def _plain(store: ObjectStore) -> ObjectStore:
+    return store.inner if isinstance(store, SealedStore) else store

@@ -1,0 +1,1 @@
+"""The stored objects of a backup, and how to read and write them."""

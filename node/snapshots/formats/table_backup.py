@@ -1,0 +1,253 @@
+"""Online backup of a partition's tables to a file, and installation of such a file.
+
+``LmdbTableBackup`` pins the last commit, and its ``copy`` method writes that state to a folder. The
+applied LSN is read from the copy itself, never from memory. The simulator's implementation is in
+tests/simulation/harness/environment/table_backup.py.
+"""
+
+import os
+import shutil
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from perdure.core.errors import SnapshotDamaged
+from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
+from perdure.node.snapshots.formats.row_chunks import Row
+from perdure.storage.disk import make_durable_folder, sync_path
+from perdure.storage.kv_store import (
+    KeyValueStore,
+    LmdbBackup,
+    LmdbStore,
+    MapFull,
+    read_rows,
+    read_value,
+)
+
+TABLES_FILE = "data.mdb"
+_UPPER = b"\xff"  # above all table numbers
+
+ImagePart = bytes | list[Row]
+"""One piece of a downloaded snapshot: table file bytes (format 1) or a list of rows (format 2)."""
+
+
+class TableImage(Protocol):
+    """A temporary local copy of a partition's tables, from which a snapshot is uploaded.
+
+    The copy can be read either as raw file bytes or as rows.
+    """
+
+    @property
+    def meta(self) -> Meta: ...
+
+    @property
+    def size(self) -> int: ...
+
+    def read(self, size: int, offset: int) -> bytes:
+        """Reads ``size`` bytes at ``offset``, or fewer at the end of the image."""
+        ...
+
+    def rows(self, lower: bytes) -> Generator[Row]:
+        """Yields rows starting at the key ``lower``. Close the generator before calling again."""
+        ...
+
+    def discard(self) -> None:
+        """Deletes the image and its file."""
+        ...
+
+
+class TableBackup(Protocol):
+    """A fixed view of a partition's tables, which can be copied while writes continue.
+
+    The view stays open until ``copy`` or ``release`` is called.
+    """
+
+    @property
+    def size(self) -> int:
+        """The disk space needed for a copy, in bytes."""
+        ...
+
+    def copy(self) -> TableImage:
+        """Writes the tables to a local copy and closes the view. Call this once, from any thread.
+
+        Raises:
+            SnapshotDamaged: The copy doesn't contain valid tables.
+            OSError: The disk is full or has failed.
+        """
+        ...
+
+    def release(self) -> None:
+        """Closes the view without copying the tables. This is idempotent."""
+        ...
+
+
+class FolderImage:
+    """A ``TableImage`` backed by an LMDB file in a dedicated folder.
+
+    If the file is damaged and so is the ``source`` that it was copied from, ``rows`` raises the
+    source's ``StoreUnreadable``. That names the right file, and makes a cluster replace it.
+    """
+
+    def __init__(self, folder: Path, meta: Meta, source: LmdbStore | None = None) -> None:
+        self.meta = meta
+        self._source = source
+        self._folder = folder
+        self._file = (folder / TABLES_FILE).open("rb")
+        self.size = (folder / TABLES_FILE).stat().st_size
+
+    def read(self, size: int, offset: int) -> bytes:
+        return os.pread(self._file.fileno(), size, offset)
+
+    def rows(self, lower: bytes) -> Generator[Row]:
+        try:
+            with closing(read_rows(self._folder, lower)) as rows:
+                for row in rows:
+                    lower = row[0]
+                    yield row
+        except SnapshotDamaged:
+            if self._source is not None:
+                self._source.check_entries(lower, 2)  # the last intact one, and the next
+            raise
+
+    def discard(self) -> None:
+        self._file.close()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+
+class LmdbTableBackup:
+    """A ``TableBackup`` of an LMDB store's last commit.
+
+    The view stays open until ``copy`` or ``release`` is called. The copy is written to the folder
+    ``scratch``, replacing any existing content.
+    """
+
+    def __init__(self, env: LmdbStore, scratch: Path) -> None:
+        self._env = env
+        self._backup: LmdbBackup = env.begin_backup()
+        self._scratch = scratch
+        self.size = self._backup.copy_bytes
+
+    def copy(self) -> FolderImage:
+        try:
+            shutil.rmtree(self._scratch, ignore_errors=True)
+            self._scratch.mkdir(parents=True)
+            self._backup.copy_to(self._scratch)
+            meta = read_meta(self._scratch, self._backup.entry_count)
+            return FolderImage(self._scratch, meta, self._env)
+        except BaseException:  # bulkhead: cleans up and raises the error again
+            shutil.rmtree(self._scratch, ignore_errors=True)
+            raise
+        finally:
+            self.release()
+
+    def release(self) -> None:
+        self._backup.release()
+
+
+class UnpackedTables:
+    """A downloaded snapshot, unpacked into a temporary folder so that its rows can be scanned.
+
+    Raises:
+        SnapshotDamaged: The snapshot doesn't contain valid tables.
+        OSError: The disk is full or has failed.
+    """
+
+    def __init__(self, parts: Iterable[ImagePart], folder: Path) -> None:
+        self._folder = folder
+        try:
+            self.meta = install_tables(parts, folder, may_pack=True)  # only this process reads it
+            self._env = LmdbStore(folder)
+        except BaseException:  # bulkhead: cleans up and raises the error again
+            shutil.rmtree(folder.with_name(folder.name + ".partial"), ignore_errors=True)
+            shutil.rmtree(folder, ignore_errors=True)
+            raise
+        self._state = self._env.snapshot()
+
+    def update(self, change: Callable[[KeyValueStore], None]) -> None:
+        self._state.close()  # The map can't grow while it is being read.
+        try:
+            change(self._env)
+        finally:
+            self._state = self._env.snapshot()
+
+    def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
+        return self._state.scan(lower, _UPPER, rows_max, bytes_max)
+
+    def discard(self) -> None:
+        self._state.close()
+        self._env.close()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+
+def read_meta(folder: Path, entry_count: int | None = None) -> Meta:
+    """Returns the metadata row of the tables in a folder.
+
+    ``entry_count`` is the number of entries that the file must contain. If it is None, the entries
+    are counted instead.
+
+    Raises:
+        SnapshotDamaged: The folder doesn't contain valid tables.
+    """
+    raw = read_value(folder, META_KEY, entry_count)
+    if raw is None:
+        raise SnapshotDamaged(f"the tables in {folder} have no metadata row")
+    try:
+        meta = msgspec.msgpack.decode(raw, type=Meta)
+    except msgspec.MsgspecError as error:
+        raise SnapshotDamaged(f"the tables in {folder} can't be read: {error}") from error
+    if meta.format > STORE_FORMAT_VERSION:
+        raise SnapshotDamaged(
+            f"the tables in {folder} have format {meta.format}: use the release that wrote them"
+        )
+    return meta
+
+
+def install_tables(
+    parts: Iterable[ImagePart],
+    folder: Path,
+    check: Callable[[Meta], None] = lambda _meta: None,
+    *,
+    may_pack: bool = False,
+) -> Meta:
+    """Builds a partition's tables from downloaded snapshot data, and returns their metadata row.
+
+    ``folder`` must not exist, and is created atomically and durably. ``check`` can reject the
+    tables by raising, in which case the folder isn't created. Unless ``may_pack`` is set, rows are
+    stored in the layout that earlier releases can read.
+
+    Raises:
+        SnapshotDamaged: The snapshot doesn't contain valid tables.
+    """
+    partial = folder.with_name(folder.name + ".partial")
+    shutil.rmtree(partial, ignore_errors=True)
+    make_durable_folder(partial.absolute())
+    with (partial / TABLES_FILE).open("wb") as file:
+        for part in parts:
+            if isinstance(part, bytes):
+                file.write(part)
+            else:
+                insert_rows(partial, part, may_pack=may_pack)
+    meta = read_meta(partial)
+    check(meta)
+    sync_path(partial / TABLES_FILE)
+    sync_path(partial)
+    partial.rename(folder)
+    sync_path(folder.parent)
+    return meta
+
+
+def insert_rows(folder: Path, rows: list[Row], *, may_pack: bool) -> None:
+    """Commits rows to the tables in a folder."""
+    # Closing the store each time keeps the pages of large tables out of the process's memory.
+    store = LmdbStore(folder)
+    try:
+        while True:
+            try:
+                return store.commit([], [], rows, may_pack)
+            except MapFull:
+                store.grow()
+    finally:
+        store.close()

@@ -1,0 +1,1 @@
+"""Everything that decides what to delete from a destination."""

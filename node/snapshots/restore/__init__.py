@@ -1,0 +1,1 @@
+"""Restores a node, a cluster or a replica from a set and its increments."""

@@ -1,0 +1,1 @@
+"""Takes a snapshot set and publishes it."""
