@@ -364,17 +364,19 @@ def _result_request(
             callee = known or child.id
             # If this partition has lost records, the call may have ended and been deleted since.
             # Then it must not run again.
-            return RequestResult(callee, sink, True, None if context.store.lost_epoch else child)
+            return RequestResult(
+                callee, sink, wait=True, call=None if context.store.lost_epoch else child
+            )
         case MessageType.ATTACH_INVOCATION_COMMAND:
             attach = pb.AttachInvocationCommandMessage.FromString(entry.payload)
             kind = MessageType.ATTACH_INVOCATION_COMPLETION
             sink = _sink(caller, spec, attach.result_completion_id, kind)
-            return RequestResult(attach_target(attach, version), sink, True, None)
+            return RequestResult(attach_target(attach, version), sink, wait=True, call=None)
         case MessageType.GET_INVOCATION_OUTPUT_COMMAND:
             output = pb.GetInvocationOutputCommandMessage.FromString(entry.payload)
             kind = MessageType.GET_INVOCATION_OUTPUT_COMPLETION
             sink = _sink(caller, spec, output.result_completion_id, kind)
-            return RequestResult(attach_target(output, version), sink, False, None)
+            return RequestResult(attach_target(output, version), sink, wait=False, call=None)
         case _:
             return None
 
@@ -393,7 +395,7 @@ def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult
     kind = pb.CallCommandMessage if is_call else pb.OneWayCallCommandMessage
     completion_id = kind.FromString(entry.payload).invocation_id_notification_idx
     sink = _sink(caller, spec, completion_id, MessageType.CALL_INVOCATION_ID_COMPLETION)
-    return RequestResult(entry.call.child, sink, False, None)
+    return RequestResult(entry.call.child, sink, wait=False, call=None)
 
 
 def _sink(caller: InvocationId, spec: Spec, completion_id: int, kind: MessageType) -> CallerSink:

@@ -121,11 +121,12 @@ def make_call(
         make_invocation_id(partition_key, _uuid(name, event.id)),
         target,
         source,
-        None,
-        0,
-        None,
-        *hook.retention,
-        input_entry(event_headers(name), encode_event(event)),
+        sink=None,
+        execute_at_ms=0,
+        idempotency_key=None,
+        completion_retention_ms=hook.retention[0],
+        journal_retention_ms=hook.retention[1],
+        input=input_entry(event_headers(name), encode_event(event)),
     )
 
 

@@ -245,7 +245,7 @@ def request_run_results(context: ApplyContext, address: InvocationId) -> list[Re
         run = context.store.schedule_runs.get(key, run_suffix(planned_ms))
         if row is not None and run is not None:
             sink = run_sink(split_schedule_key(key), row.created_lsn, planned_ms)
-            requests.append(RequestResult(run.id, sink, True, None))
+            requests.append(RequestResult(run.id, sink, wait=True, call=None))
     return requests
 
 
@@ -357,7 +357,7 @@ class Runs:
 
     def pause(self, reason: str) -> None:
         """Pauses the schedule, so that no runs are planned and no queued runs start."""
-        self._set_times(self._row.planned_until_ms, 0, 0, "")
+        self._set_times(self._row.planned_until_ms, next_ms=0, look_at_ms=0, zone_data="")
         self._row = msgspec.structs.replace(
             self._row, paused_at_ms=self._context.now_ms, pause_reason=reason
         )

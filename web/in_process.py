@@ -171,7 +171,7 @@ class _ServerSide:
         self._client = client
         self.consumed = client.requests.consumed
         self.is_writable = client.responses.is_writable
-        head = RequestHead(_STREAM, method, target, headers, False)
+        head = RequestHead(_STREAM, method, target, headers, expects_continue=False)
         self._exchange: Exchange | None = Exchange(self, head)
         self._exchange.caller = server.caller
         self._body = bytearray()

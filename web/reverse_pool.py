@@ -78,7 +78,7 @@ class ArrivingPool(Pool):
         self._connecting.clear()
         self._drop_silent(arrival.process)
         context = self._relayed_context if arrival.is_relayed else self._context
-        protocol = NegotiatingProtocol(self, context, self.origin.http_version, False)
+        protocol = NegotiatingProtocol(self, context, self.origin.http_version, is_secure=False)
         protocol.connection_made(transport)
         connection = protocol.connection
         connection.process, connection.is_reserve = arrival.process, arrival.is_reserve

@@ -279,7 +279,12 @@ class Follower:
         closed = segment.tail_lsn - segment.base_lsn if segment.tail_lsn is not None else None
         is_unsafe = unsafe_close_of(self._meta, segment.index) is not None
         request = ReadSegment(
-            *key, fetch.lower, fetch.upper, False, closed, self._core.version, is_unsafe
+            *key,
+            fetch.lower,
+            fetch.upper,
+            closed_tail=closed,
+            version=self._core.version,
+            is_unsafe=is_unsafe,
         )
         # A hung writer's sessions stay open for seconds, and a new leader can't wait that long.
         timeout_s = _SOURCE_S if self._core.has_alternative(fetch) else _TIMEOUT_S

@@ -120,9 +120,12 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     if decision is StartDecision.DATA_LOSS or is_other_disk:
         value = lose_storage(_next_run(known, profile, marker.storage_uuid), known.storage_uuid)
         value = lose_storage(value, marker.storage_uuid)
-        return StartPlan(marker.node, value, False, StartDecision.DATA_LOSS)
+        return StartPlan(marker.node, value, is_new=False, decision=StartDecision.DATA_LOSS)
     return StartPlan(
-        marker.node, _next_run(known, profile, marker.storage_uuid), False, StartDecision.START
+        marker.node,
+        _next_run(known, profile, marker.storage_uuid),
+        is_new=False,
+        decision=StartDecision.START,
     )
 
 
@@ -167,7 +170,7 @@ def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPl
     _check_hosts_known(nodes, profile)
     unused = NodeMeta(profile.name, 0, 0, "", storage=StorageState.PROVISIONING)
     value = _next_run(unused, profile, storage_uuid)
-    return StartPlan(next_id(nodes), value, True, StartDecision.JOIN)
+    return StartPlan(next_id(nodes), value, is_new=True, decision=StartDecision.JOIN)
 
 
 def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
@@ -206,7 +209,7 @@ def _plan_empty_disk(node: NodeId, known: NodeMeta, profile: NodeProfile) -> Sta
     elif known.storage is StorageState.DATA_LOSS:
         started = lose_storage(started, known.storage_uuid)
         started = msgspec.structs.replace(started, storage=StorageState.PROVISIONING)
-    return StartPlan(node, started, False, decision)
+    return StartPlan(node, started, is_new=False, decision=decision)
 
 
 def _next_run(known: NodeMeta, profile: NodeProfile, storage_uuid: str) -> NodeMeta:

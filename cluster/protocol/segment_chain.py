@@ -134,7 +134,7 @@ class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
 
 def empty() -> PartitionMeta:
     """Returns the initial register of a partition that has never had a leader."""
-    return PartitionMeta(0, None, FIRST_LSN, ())
+    return PartitionMeta(epoch=0, claim=None, trim_lsn=FIRST_LSN, chain=())
 
 
 def claim(meta: PartitionMeta, writer: Writer, reason: str) -> PartitionMeta:

@@ -75,7 +75,7 @@ M = TypeVar("M", bound=Message)
 R = TypeVar("R")
 Q = TypeVar("Q", bound=Request[Any])
 
-_ANONYMOUS = Peer(GUEST, 0, 0, b"")
+_ANONYMOUS = Peer(GUEST, generation=0, incarnation=0, storage_uuid=b"")
 _RETRY = RetryPolicy(
     initial_interval_ms=FABRIC_RETRY_MS_INITIAL,
     exponentiation_factor=2,

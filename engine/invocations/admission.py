@@ -104,7 +104,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         context.set_timer(command.execute_at_ms, TimerKind.START, command.id, spec)
     elif command.flow is None and command.target.kind != HandlerKind.EXCLUSIVE:
         # Fast path for ``start_or_queue``.
-        run_first_session(context, command.id, spec, False, None)
+        run_first_session(context, command.id, spec, has_attachers=False, before=None)
     else:
         start_or_queue(context, command.id, spec, has_attachers=False)
     return Accepted(command.execute_at_ms)
@@ -258,7 +258,17 @@ def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
     """Returns the initial ``Progress`` for an invocation starting at ``now_ms``."""
     prefix = spec.prefix
     if prefix is None:
-        return Progress(1, 1, None, now_ms, now_ms, 0, has_attachers, None, spec.host)
+        return Progress(
+            journal_length=1,
+            command_count=1,
+            pin=None,
+            modified_at_ms=now_ms,
+            started_at_ms=now_ms,
+            event_count=0,
+            has_attachers=has_attachers,
+            steps=None,
+            host=spec.host,
+        )
     return Progress(
         *(prefix.journal_length, prefix.command_count, prefix.pin, now_ms, now_ms),
         event_count=0,

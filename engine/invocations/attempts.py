@@ -151,11 +151,13 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
             case Attempted():
                 _note_attempts(context, command.id, row, effect)
             case _:
-                recorded = Recorded(tuple(indices), tuple(completions), journal.length, False)
+                recorded = Recorded(
+                    tuple(indices), tuple(completions), journal.length, is_running=False
+                )
                 return _terminate(context, command, row, journal, effect, recorded)
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
-    return Recorded(tuple(indices), tuple(completions), journal.length, True)
+    return Recorded(tuple(indices), tuple(completions), journal.length, is_running=True)
 
 
 def _ask_pool(

@@ -139,7 +139,9 @@ def attach(context: ApplyContext, command: Attach) -> None:
     sink = command.sink
     match row:
         case Completed(is_success=False) if command.follows_reruns and row.rerun_as is not None:
-            context.send(row.rerun_as, Attach(row.rerun_as, sink, command.wait, True))
+            context.send(
+                row.rerun_as, Attach(row.rerun_as, sink, command.wait, follows_reruns=True)
+            )
             return
         case None:
             message = encode_completion(sink, _not_found(context, command.id))

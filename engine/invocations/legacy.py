@@ -158,7 +158,8 @@ def restart(context: ApplyContext, command: Restart, row: Completed, entries: li
     elif store.apply_version >= SEEDS_BY_TIME:
         seed = old.random_seed if is_resumed else random_seed_of_run(command.new_id, context.now_ms)
     write_journal(context, command.new_id, entries)
-    _start(context, command.new_id, _make_spec(context, command, old, prefix, seed, run), False)
+    spec = _make_spec(context, command, old, prefix, seed, run)
+    _start(context, command.new_id, spec, has_attachers=False)
 
 
 def _make_spec(
@@ -173,13 +174,13 @@ def _make_spec(
         context.lsn,
         old.target,
         Source(SourceKind.RESTART, command.id, old.target.text()),
-        None,
-        context.now_ms,
-        0,
-        None,
-        command.completion_retention_ms,
-        command.journal_retention_ms,
-        prefix,
+        sink=None,
+        created_at_ms=context.now_ms,
+        execute_at_ms=0,
+        idempotency_key=None,
+        completion_retention_ms=command.completion_retention_ms,
+        journal_retention_ms=command.journal_retention_ms,
+        prefix=prefix,
         random_seed=seed,
         flow=old.flow,
         labels=old.labels,

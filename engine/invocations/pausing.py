@@ -48,7 +48,7 @@ def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
         case Paused():
             return OperatorResult.DONE
         case Invoked():
-            pausing = Invoked(row.spec, row.progress, row.session, True)
+            pausing = Invoked(row.spec, row.progress, row.session, is_pausing=True)
             context.store.invocations.put(target, pausing)
             context.actions.append(FinishAttempt(target, row.session))
             return OperatorResult.ACCEPTED

@@ -65,7 +65,13 @@ def record_call(
         if options.on_conflict or group:
             is_tracked = is_replacing or debounces
             superseded = _set_latest(context, invocation, options.group, is_tracked)
-        summary = CallSummary(context.lsn, False, is_replacing, superseded, group)
+        summary = CallSummary(
+            context.lsn,
+            has_other_calls=False,
+            is_replacing=is_replacing,
+            superseded=superseded,
+            debounce_group=group,
+        )
         store.calls.put(invocation, SUMMARY, summary)
     elif options.repeatable_ms:
         store.joined.put(command.id, InvocationId(invocation + _generation(store, invocation)))
@@ -196,7 +202,7 @@ def hand_over(rerun: RerunHandover) -> None:
         group = summary.debounce_group
         store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, debounce_group=group))
         if not is_superseded(store, rerun.id, rerun.spec):  # An outdated input stays outdated.
-            _set_latest(context, rerun.new_id, group, True)
+            _set_latest(context, rerun.new_id, group, is_replacing=True)
 
 
 def _record_repeated_calls(

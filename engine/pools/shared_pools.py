@@ -116,7 +116,7 @@ def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
     row = store.invocations.get(target)
     assert row is not None and row.spec.flow is not None
     context.leave_shared_pools(target, row.spec.flow)
-    renewed = PoolTicket(new_number(store), 0, context.now_ms, False, ticket.order)
+    renewed = PoolTicket(new_number(store), 0, context.now_ms, may_reject=False, order=ticket.order)
     request_slot(context, target, row.spec, renewed, is_new=True)
     confirm_call(context, target, row.spec)
 
@@ -194,22 +194,32 @@ def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
         remove_member(context, key, known)  # The previous release message was lost.
     if command.is_held:
         tree.keep_slot(pools)
-        store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
+        store.pool_members.put(key, _running(ticket, queue, context.now_ms))
         return
     if tree.take_slot(pools, queue, command.is_new):
-        store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
+        store.pool_members.put(key, _running(ticket, queue, context.now_ms))
         context.send(id, SlotDecision(id, ticket, pool))
         return
     if command.may_reject:
         full = tree.find_full_queue(pools, queue)
         if full is not None:
             _, pattern, retry_after_ms = full
-            context.send(id, SlotDecision(id, ticket, pool, False, pattern, retry_after_ms))
+            rejection = SlotDecision(
+                id,
+                ticket,
+                pool,
+                is_granted=False,
+                rejected_by=pattern,
+                retry_after_ms=retry_after_ms,
+            )
+            context.send(id, rejection)
             return
         context.send(id, SlotDecision(id, ticket, pool, is_granted=False))
     line = 2 * command.priority + command.is_new
     position = tree.enqueue(queue, line, id)
-    member = PoolMember(ticket, queue, False, line, position, context.now_ms)
+    member = PoolMember(
+        ticket, queue, is_running=False, line=line, position=position, since_ms=context.now_ms
+    )
     store.pool_members.put(key, member)
 
 
@@ -239,6 +249,9 @@ def grant_slot(context: ApplyContext, root: bytes, id: InvocationId) -> None:
     key = member_key(root, id)
     member = context.store.pool_members.get(key)
     assert member is not None
-    running = PoolMember(member.ticket, member.queue, True, 0, 0, context.now_ms)
-    context.store.pool_members.put(key, running)
+    context.store.pool_members.put(key, _running(member.ticket, member.queue, context.now_ms))
     context.send(id, SlotDecision(id, member.ticket, pool_of_queue(member.queue).decode()))
+
+
+def _running(ticket: int, queue: bytes, now_ms: int) -> PoolMember:
+    return PoolMember(ticket, queue, is_running=True, line=0, position=0, since_ms=now_ms)

@@ -50,7 +50,10 @@ def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
     if members.get(key) is None:
         line = 2 * request.priority + 1
         position = context.pool_tree().enqueue(queue, line, request.id)
-        members.put(key, PoolMember(0, queue, False, line, position, context.now_ms))
+        member = PoolMember(
+            0, queue, is_running=False, line=line, position=position, since_ms=context.now_ms
+        )
+        members.put(key, member)
 
 
 def grant_permit(context: ApplyContext, queue: bytes, target: InvocationId) -> None:

@@ -142,7 +142,16 @@ def _report(
     _accept(context, target, spec, ticket)
     service = spec.target.service
     for pool in pools[: ticket.granted]:
-        held = AcquireSlot(target, renewed.number, pool, service, 0, is_new, False, is_held=True)
+        held = AcquireSlot(
+            target,
+            renewed.number,
+            pool,
+            service,
+            priority=0,
+            is_new=is_new,
+            may_reject=False,
+            is_held=True,
+        )
         context.send_by_key(home_key(pool), held)
     if ticket.granted < len(pools):
         request_slot(context, target, spec, renewed, is_new)

@@ -88,8 +88,16 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
         accepted_lsn=command.accepted_lsn,
     )
     state = StreamState.CLOSED if command.is_closed else StreamState.OPEN
-    first = (next_break(context, (), 0),)
-    stream = Stream(spec, first, 0, 0, 0, context.now_ms, state, lost_epoch=store.lost_epoch)
+    stream = Stream(
+        spec,
+        breaks=(next_break(context, (), 0),),
+        first=0,
+        tail=0,
+        size=0,
+        written_at_ms=context.now_ms,
+        state=state,
+        lost_epoch=store.lost_epoch,
+    )
     if command.origin is not None:
         if command.count:  # Park the item at position 0 until the inherited length is known.
             item, group = StreamItem(command.payload, command.count), stream_group(number)

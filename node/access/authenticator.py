@@ -65,7 +65,9 @@ class Credentials(NamedTuple):
     has_cookie: bool
 
 
-_NO_CREDENTIALS = Credentials(None, None, "", has_own_headers=False, has_cookie=False)
+_NO_CREDENTIALS = Credentials(
+    key=None, token=None, other="", has_own_headers=False, has_cookie=False
+)
 
 
 OnHead = Callable[[Exchange], None]

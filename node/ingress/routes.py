@@ -247,11 +247,11 @@ def _short_call(segments: list[str], type_of: TypeOf) -> Call | BulkSend:
 
 
 def _call(rest: list[str], type_of: TypeOf) -> Call:
-    return _long_call(rest, type_of, False, None)
+    return _long_call(rest, type_of, is_send=False, scope=None)
 
 
 def _send(rest: list[str], type_of: TypeOf) -> Call:
-    return _long_call(rest, type_of, True, None)
+    return _long_call(rest, type_of, is_send=True, scope=None)
 
 
 def _send_many(rest: list[str], type_of: TypeOf) -> BulkSend:
@@ -262,7 +262,7 @@ def _scoped(rest: list[str], type_of: TypeOf) -> Call | BulkSend:
     if len(rest) < 2:
         raise BadRequest(f"bad path: expected /{RESERVED}/scope/{{scope}}/call|send/…")
     if rest[1] == SEND_MANY:
-        return BulkSend(_long_call(rest[2:], type_of, True, rest[0]))
+        return BulkSend(_long_call(rest[2:], type_of, is_send=True, scope=rest[0]))
     if rest[1] not in ("call", "send"):
         raise BadRequest(f"bad path: {rest[1]!r} is not supported in a scope; use call or send")
     return _long_call(rest[2:], type_of, rest[1] == "send", rest[0])

@@ -141,7 +141,7 @@ def parse_read(target: str, headers: Headers) -> ReadRequest:
     last = fields.get(b"last-event-id", b"").decode("latin-1")
     # An EventSource reconnects to its original URL, so Last-Event-ID overrides the offset.
     if last:
-        return ReadRequest(parse_offset(last), Live.EVENTS, cursor, rewinds, True)
+        return ReadRequest(parse_offset(last), Live.EVENTS, cursor, rewinds, is_browser=True)
     is_browser = b"text/event-stream" in fields.get(b"accept", b"")
     if offsets is None:
         if not mode and is_browser:
@@ -202,7 +202,9 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
     if not body:
         if not closes:
             raise BadRequest("there is nothing to append: send a body, or Stream-Closed: true")
-        return Write(name, "", b"", 0, producer, "", True)
+        return Write(
+            name, content_type="", payload=b"", count=0, producer=producer, sequence="", closes=True
+        )
     content_type = parse_type(fields.get("content-type", ""))
     if not content_type:
         raise BadRequest("the content-type header is missing: send the stream's content type")

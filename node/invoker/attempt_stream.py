@@ -277,16 +277,16 @@ class AttemptStream:
         if self.route.is_perdure_sdk:
             delay_ms = offer_delay_ms(ports, id, row, self.route, self.started_at_ms)
         opening = start_frame(
-            id,
-            row,
-            version,
-            self.route,
-            ports.store,
-            capabilities,
-            retry,
-            step_report,
-            self.reserved_steps,
-            delay_ms,
+            id=id,
+            row=row,
+            version=version,
+            route=self.route,
+            store=ports.store,
+            capabilities=capabilities,
+            retry=retry,
+            step_report=step_report,
+            reserved_steps=self.reserved_steps,
+            new_code_delay_ms=delay_ms,
             installation=ports.installation,
         )
         if row.spec.flow is not None and capabilities.retry_permits:

@@ -387,11 +387,11 @@ def find_invocation(
             result = store.results.get(invocation)
             if result is None:
                 return None
-            return FoundInvocation(row.spec.target, result, expires_at_ms(row), True)
+            return FoundInvocation(row.spec.target, result, expires_at_ms(row), is_started=True)
         case Scheduled() | Inboxed():
-            return FoundInvocation(row.spec.target, None, 0, False)
+            return FoundInvocation(row.spec.target, result=None, expires_at_ms=0, is_started=False)
         case Invoked() if row.progress.pin is None and not row.progress.event_count:
             is_started = session is not None and session.attempt_count > 0
             return FoundInvocation(row.spec.target, None, 0, is_started)
         case _:
-            return FoundInvocation(row.spec.target, None, 0, True)
+            return FoundInvocation(row.spec.target, result=None, expires_at_ms=0, is_started=True)

@@ -250,7 +250,7 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
                     pass
                 case _:  # No command marks the start of a wait for an awakeable or signal.
                     name = notification.signal_name or "awakeable"
-                    steps.append(Step(name, former_ms, at_ms, True))
+                    steps.append(Step(name, former_ms, at_ms, is_wait=True))
         former_ms = at_ms
     steps += [Step(name, at_ms, until_ms, is_wait) for name, at_ms, is_wait in open_steps.values()]
     return steps
@@ -273,7 +273,7 @@ def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
     if is_waiting:
         ends.append((len(course.entries) - 1, course.now_ms))
     return [
-        Step("wait", course.entries[index].appended_at_ms, ended_at_ms, True)
+        Step("wait", course.entries[index].appended_at_ms, ended_at_ms, is_wait=True)
         for index, ended_at_ms in ends
         if 0 <= index < len(course.entries)
     ]

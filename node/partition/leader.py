@@ -487,8 +487,11 @@ class Leader:
         If the workflow runs again, the new state is safe, because the new run's effects follow this
         command in the log.
         """
+        clear = PatchState(
+            dropped.service, dropped.key, is_locked_by_handlers=False, version=None, entries=()
+        )
         with suppress(PerdureError):
-            self._propose_own(PatchState(dropped.service, dropped.key, False, None, ()))
+            self._propose_own(clear)
 
     def stop_accepting(self) -> None:
         """Starts rejecting new commands before a handover, so callers retry on the next leader.

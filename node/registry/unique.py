@@ -104,7 +104,7 @@ def identify_call(
     )
     if not scope and target.key is None:
         id = make_invocation_id(partition_key, int.from_bytes(id[8:]))
-    return id, CoalescingOptions(group, 0, 0, 0, on_conflict=on_conflict)
+    return id, CoalescingOptions(group, quiet_ms=0, wait_ms=0, count=0, on_conflict=on_conflict)
 
 
 def locate_key(

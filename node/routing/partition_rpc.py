@@ -156,7 +156,7 @@ class PartitionRpc:
         async def look() -> InvocationFound:
             lookup = await find_confirmed(local, request.invocation, request.is_key)
             if lookup is None:
-                return InvocationFound(None, None, 0)
+                return InvocationFound(target=None, result=None, expires_at_ms=0)
             return InvocationFound(
                 lookup.target, lookup.result, lookup.expires_at_ms, lookup.is_started, lookup.id
             )

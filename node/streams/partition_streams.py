@@ -370,13 +370,13 @@ class PartitionStreams:
             request.count,
             request.producer,
             request.sequence,
-            False,
-            number,
-            request.chunk,
-            request.tries,
-            CALL_EDITION if request.is_internal else request.edition,
-            opens,
-            row.spec.accepted_lsn if names_run else 0,
+            closes=False,
+            attempt=number,
+            chunk=request.chunk,
+            tries=request.tries,
+            edition=CALL_EDITION if request.is_internal else request.edition,
+            opens=opens,
+            accepted_lsn=row.spec.accepted_lsn if names_run else 0,
         )
         self._publish(append, confirm if request.closes else respond)
 

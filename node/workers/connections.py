@@ -390,4 +390,4 @@ class _Peer:
 
 def _exchange(peer: Responder, headers: Headers) -> Exchange:
     """Wraps a worker's credentials in a synthetic request so that they can be authenticated."""
-    return Exchange(peer, RequestHead(0, b"GET", b"/", headers, False))
+    return Exchange(peer, RequestHead(0, b"GET", b"/", headers, expects_continue=False))

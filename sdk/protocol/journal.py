@@ -157,7 +157,9 @@ class Journal:
             elif kind == _PROPOSAL_ACK:
                 completion = wire.read_number(payload)
                 self.received_notifications += 1
-                self.notifications.append(Notification(completion, None, None, b""))
+                self.notifications.append(
+                    Notification(completion, signal=None, kind=None, content=b"")
+                )
             elif kind == _START:
                 self.start = read_start(payload)
                 self.is_before_wake_up = self.start.entries_at_suspension > 0

@@ -838,7 +838,7 @@ class HandlerAttempt:
         assert self._task is not None
         appends = self.run.find_blocking_appends(self.journal)
         if appends and self.runs_steps and not (self.unsent_cancels or self._awaits_sagas):
-            return find_condition((), appends, (), ())
+            return find_condition(tasks=(), wakers=appends, completions=(), signals=())
         tasks, timers = self.loop.tasks.values(), self.timers.completions
         wakers = {*timers.values(), *self.steps.announcements}
         condition = find_condition(tasks, wakers, self._results, self.signals.awaited)

@@ -52,7 +52,9 @@ class _Request:
         self._endpoint = endpoint
         self._call_soon = asyncio.get_running_loop().call_soon
         target = scope.get("raw_path") or scope["path"].encode()
-        head = RequestHead(1, scope["method"].encode(), target, list(scope["headers"]), False)
+        head = RequestHead(
+            1, scope["method"].encode(), target, list(scope["headers"]), expects_continue=False
+        )
         self._exchange = Exchange(self, head)
         self._body = bytearray()
         self._unsent_bytes, self._is_blocked = 0, False

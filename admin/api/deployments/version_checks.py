@@ -121,7 +121,7 @@ async def _wait_briefly(context: Context, worker: str, trial: str) -> CheckRepor
 
 async def _follow_on(context: Context, other: OtherNode, worker: str, trial: str) -> CheckReport:
     target = f"{_AT}?{urlencode({WORKER.name: worker, TRIAL.name: trial, PARTITION: 0})}"
-    request = ForwardRequest(0, "POST", target, None, None, b"", is_of_node=True)
+    request = ForwardRequest(0, "POST", target, is_of_node=True)
     try:
         async with asyncio.timeout(ADMIN_FORWARD_ONCE_MS / 1000):
             document = await context.forwarder.query_node(other.node, request)

@@ -75,9 +75,9 @@ class ForwardRequest(Request[ForwardedResponse], frozen=True, tag=0x0481):
     partition: int
     method: str
     target: str
-    content_type: str | None
-    accept: str | None
-    body: bytes
+    content_type: str | None = None
+    accept: str | None = None
+    body: bytes = b""
     # None if the sending node makes the request on its own behalf.
     caller: CallerMessage | None = None
     # True if the request is about the receiving node, which then needn't lead the partition.
@@ -321,7 +321,7 @@ def _get(
 ) -> ForwardRequest:
     target = f"{path}?{urlencode({**query, PARTITION: str(partition)})}"
     caller = to_message(viewer) if viewer is not None else None
-    return ForwardRequest(partition, "GET", target, None, None, b"", caller, is_of_node)
+    return ForwardRequest(partition, "GET", target, caller=caller, is_of_node=is_of_node)
 
 
 def _read(sender: str, response: Response) -> dict[str, object]:

@@ -55,7 +55,7 @@ def flag(name: str, meaning: str) -> Parameter[bool]:
         return _BOOLEANS[text]
 
     schema = {"type": "boolean", "default": False, "description": meaning}
-    return Parameter(name, schema, parse, False)
+    return Parameter(name, schema, parse, default=False)
 
 
 def number(name: str, meaning: str, lowest: int, highest: int, default: D) -> Parameter[int | D]:

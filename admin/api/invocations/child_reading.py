@@ -195,7 +195,7 @@ class ChildReader:
 
     async def _request_page(self, partition: int, parent: str, start: int) -> Children | None:
         target = f"/perdure/invocations/{parent}/children?from={start}"
-        request = ForwardRequest(partition, "GET", target, None, None, b"")
+        request = ForwardRequest(partition, "GET", target)
         try:
             return msgspec.convert(await self._context.forwarder.query_leader(request), Children)
         # Don't mark the partition unavailable: a 0.6.0 leader lacks this route, but can still look

@@ -174,7 +174,7 @@ async def _request(context: Context, partition: int, id: str, seconds: float) ->
     ``unknown`` field says why.
     """
     target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
-    request = ForwardRequest(partition, "GET", target, None, None, b"")
+    request = ForwardRequest(partition, "GET", target)
     try:
         async with asyncio.timeout(max(seconds, 0)):
             document = await context.forwarder.query_leader(request)

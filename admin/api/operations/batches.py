@@ -232,7 +232,7 @@ async def send_signal(
             digest = signal_key_digest(name, key)
 
     async def send(target: InvocationId) -> object:
-        signal = make_signal(target, name, True, value)
+        signal = make_signal(target, name, is_resolve=True, body=value)
         command = signal if digest is None else SignalOnce(signal, digest)
         await context.propose(command, partition_key_of(target))
         return format_invocation_id(target)

@@ -218,7 +218,9 @@ async def create_job(context: Context, request: Request) -> Response:
     if partition is None:
         caller = to_message(request.caller)
         return await context.forwarder.forward(
-            ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
+            ForwardRequest(
+                0, "POST", _JOBS_AT, request.content_type, body=request.body, caller=caller
+            )
         )
     if body.verb in RETRY_VERBS:
         check_supported(context, from_failure=body.verb == "continue")

@@ -268,7 +268,8 @@ async def _resume(
         if any(each.entry > saga.entry for each in read_operations(journal)):
             # A key depends on a step's position, which changes once the first one succeeds.
             raise Unprocessable(_SEVERAL_COMPENSATIONS)
-        point = FailurePoint(saga.entry + 1, (*filter(None, [saga.call]),), False, saga.entry)
+        calls = (*filter(None, [saga.call]),)
+        point = FailurePoint(saga.entry + 1, calls, restarts_saga=False, compensation=saga.entry)
         options = replace(options, resumes=False)
         return await continue_tree(context, target, row, point, verdict, options, submit)
     if saga.call is not None:
@@ -419,7 +420,7 @@ async def _has_starter_carried_on(context: Context, id: InvocationId, row: Invoc
     if (caller := row.spec.source.lineage) is None:
         return False
     call = HandlerCall(id, caller.origin, caller.accepted_lsn, is_awaited=True)
-    return (await find_repetition(context, call, row, False)).is_handled
+    return (await find_repetition(context, call, row, is_stopped=False)).is_handled
 
 
 def _input_without(

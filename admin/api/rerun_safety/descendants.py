@@ -226,7 +226,7 @@ async def read_work(context: Context, text: str) -> InvocationWork:
     partition = partition_of(partition_key_of(id), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
         return _read_local(context.gateway.store(partition_key_of(id)), id)
-    request = ForwardRequest(partition, "GET", _PATH.format(id=text), None, None, b"")
+    request = ForwardRequest(partition, "GET", _PATH.format(id=text))
     try:
         document = await context.forwarder.query_leader(request, wait_for_leader=True)
     except PerdureError as error:

@@ -255,7 +255,7 @@ async def find_repetition(
         DEPTH.name: depth,
         **({FROM_FAILURE.name: "true"} if from_failure else {}),
     }
-    request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
+    request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
     if "is_handled" not in document:
         raise NotImplementedHere(

@@ -185,7 +185,10 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
                 at_ms = max(call.undone_at_ms, inner.undone_at_ms)
                 repeated = msgspec.structs.replace(inner, undone_at_ms=at_ms)
                 entry = _Visit(
-                    repeated, False, may_be_undone or is_cancelled, not run.is_unfinished
+                    repeated,
+                    is_direct=False,
+                    may_be_undone=may_be_undone or is_cancelled,
+                    is_detached=not run.is_unfinished,
                 )
                 if entry not in seen:
                     seen.add(entry)
@@ -211,7 +214,7 @@ async def _read(context: Context, call: OutgoingCall, asks_others: bool) -> Late
         return _read_local(context.gateway.store(partition_key_of(id)), id)
     if not asks_others:
         return LatestRun()
-    request = ForwardRequest(partition, "GET", _PATH.format(id=call.callee), None, None, b"")
+    request = ForwardRequest(partition, "GET", _PATH.format(id=call.callee))
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
     return msgspec.convert(document, LatestRun)
 

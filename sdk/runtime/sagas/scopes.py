@@ -57,7 +57,7 @@ class ScopeTree:
     """The scopes of one attempt. The root owns the tasks that no other scope does."""
 
     def __init__(self, attempt: HandlerAttempt) -> None:
-        self.root = Scope(None, None, 0)
+        self.root = Scope(parent=None, task=None, number=0)
         self.last_number = 0
         self._attempt = attempt
         self._stacks: dict[Task, list[Scope]] = {}  # each task's open scopes, outermost first

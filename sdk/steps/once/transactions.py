@@ -99,7 +99,8 @@ def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[.
             return await opener.use(lambda db: transact(db, partial(call, db), commit=True))
         current_record.set(None)  # nested steps don't get a row
         record.is_used = True
-        return await _Attempt(Opener(connect, record.name, is_async, True), record, call).run()
+        opener = Opener(connect, record.name, is_async, is_step=True)
+        return await _Attempt(opener, record, call).run()
 
     @wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
