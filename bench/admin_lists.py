@@ -51,7 +51,8 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 from perdure.storage.data_directory import PARTITIONS_FOLDER
-from perdure.storage.kv_store import LmdbStore, MapFull
+from perdure.storage.kv_store import MapFull
+from perdure.storage.lmdb_store import LmdbStore
 
 _DAY_MS = 86_400_000
 _PLAIN_SERVICES = 20

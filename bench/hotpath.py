@@ -59,7 +59,7 @@ _COUNTS = (
     ("reads by the client", "web/client_connection.py", "data_received"),
     ("reads by the server", "web/server_connection.py", "data_received"),
     ("protobuf parses", "~", "<built-in method FromString>"),
-    ("reads of the database", "storage/kv_store.py", "get"),
+    ("reads of the database", "storage/lmdb_store.py", "get"),
     ("checks for an idle log", "cluster/log/group_commit.py", "_mark"),
 )
 

@@ -32,7 +32,8 @@ from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.storage.data_directory import PARTITIONS_FOLDER, lock_folder, open_disk
-from perdure.storage.kv_store import KeyValueStore, LmdbStore
+from perdure.storage.kv_store import KeyValueStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamListener
 

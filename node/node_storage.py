@@ -18,8 +18,9 @@ from perdure.storage.data_directory import (
     stopped_nodes_beside,
 )
 from perdure.storage.disk import Disk, FolderLock, OsDisk
-from perdure.storage.kv_store import COMPACTION_PREFIX, KeyValueStore, LmdbStore
+from perdure.storage.kv_store import KeyValueStore
 from perdure.storage.lmdb_build import check_lmdb_build
+from perdure.storage.lmdb_store import COMPACTION_PREFIX, LmdbStore
 from perdure.storage.wal import free_space_for_start
 
 log = logger("node")

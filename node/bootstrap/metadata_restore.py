@@ -69,7 +69,7 @@ from perdure.storage.data_directory import (
     read_marker,
 )
 from perdure.storage.disk import FolderLock, OsDisk
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.web.happy_eyeballs import connect
 from perdure.web.name_resolution import resolve_host
 

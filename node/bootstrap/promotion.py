@@ -40,7 +40,7 @@ from perdure.storage.data_directory import (
     read_marker,
 )
 from perdure.storage.disk import Disk, OsDisk
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 
 class SingleNodeData(msgspec.Struct, frozen=True):

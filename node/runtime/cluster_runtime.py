@@ -67,7 +67,7 @@ from perdure.node.snapshots.restore.snapshot_source import SnapshotSource
 from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
 from perdure.node.snapshots.sets.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
 from perdure.node.snapshots.sets.writer import SnapshotWriter
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.wal import Wal, WalIdentity
 from perdure.storage.wal_recovery import open_wal
 

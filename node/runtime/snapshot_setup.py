@@ -76,7 +76,7 @@ from perdure.storage.cloud_store import CLOUD_SCHEMES, CloudStore
 from perdure.storage.data_directory import COPIES_FOLDER
 from perdure.storage.disk import Disk
 from perdure.storage.encrypted_store import SealedStore, read_sealing_keys
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Options, S3Store
 

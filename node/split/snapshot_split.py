@@ -54,7 +54,7 @@ from perdure.node.snapshots.formats.table_backup import (
 )
 from perdure.node.snapshots.restore.restore import check_members
 from perdure.node.streams.follower_split import divide_followers
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.object_store import ObjectStore
 

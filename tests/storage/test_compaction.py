@@ -18,7 +18,9 @@ from perdure.core.limits import MIB
 from perdure.node.node_storage import FolderStorage
 from perdure.node.runtime.compactor import CompactionPorts, Compactor
 from perdure.storage.compaction import Compaction
-from perdure.storage.kv_store import LmdbStore, MapFull, read_value
+from perdure.storage.kv_store import MapFull
+from perdure.storage.lmdb_files import read_value
+from perdure.storage.lmdb_store import LmdbStore
 
 _ALL = (b"", b"\xff")
 _KEPT = {b"key%03d" % number: bytes(5000) for number in range(10)}
@@ -178,7 +180,8 @@ def test_folder_is_synced_before_the_new_file_changes(
     store: LmdbStore, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr("perdure.storage.kv_store.sync_path", synced.append)
+    monkeypatch.setattr("perdure.storage.lmdb_copies.sync_path", synced.append)
+    monkeypatch.setattr("perdure.storage.lmdb_store.sync_path", synced.append)
     _finish(store, store.begin_compaction())
     store.commit([], [], [(b"new", b"")])
     assert synced[:2] == [folder / "compacting-1" / "data.mdb", folder]

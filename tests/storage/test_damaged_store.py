@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from perdure.core.errors import StoreUnreadable
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 
 @pytest.fixture

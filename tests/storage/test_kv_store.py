@@ -18,15 +18,9 @@ from tests.simulation.harness.environment.ports import SimStore, SimTables
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
 from perdure.core.limits import LMDB_KEY_BYTES_MAX
 from perdure.storage import lmdb_lock
-from perdure.storage.kv_store import (
-    LMDB_COMMITS_PER_RELEASE,
-    LMDB_REOPEN_ROWS,
-    KeyValueStore,
-    LmdbStore,
-    MapFull,
-    Snapshot,
-    read_rows,
-)
+from perdure.storage.kv_store import KeyValueStore, MapFull, Snapshot
+from perdure.storage.lmdb_files import read_rows
+from perdure.storage.lmdb_store import LMDB_COMMITS_PER_RELEASE, LMDB_REOPEN_ROWS, LmdbStore
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.memory import MemoryStore, MemoryTables
 
@@ -253,7 +247,7 @@ def test_first_commit_makes_the_folder_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
-    monkeypatch.setattr("perdure.storage.kv_store.sync_path", synced.append)
+    monkeypatch.setattr("perdure.storage.lmdb_store.sync_path", synced.append)
     folder = tmp_path / "0"
     folder.mkdir()
     for _ in range(2):
@@ -286,7 +280,7 @@ def test_nothing_is_committed_to_a_new_file_until_its_name_is_durable(
             compaction.switch()
         else:
             assert store.start_over((tmp_path / "data.mdb").unlink)
-        monkeypatch.setattr("perdure.storage.kv_store.sync_path", fail)
+        monkeypatch.setattr("perdure.storage.lmdb_store.sync_path", fail)
         for _ in range(2):
             with pytest.raises(OSError, match="sync failure"):
                 store.commit([], [], [(b"b", b"2")])
@@ -303,7 +297,7 @@ def test_failed_commit_is_reported_and_writes_nothing(tmp_path, monkeypatch, cau
         txn.put(b"a", b"1")
         raise cause("halfway")
 
-    monkeypatch.setattr("perdure.storage.kv_store.write_rows", fail)
+    monkeypatch.setattr("perdure.storage.lmdb_files.write_rows", fail)
     with closing(LmdbStore(tmp_path)) as store:
         with pytest.raises(error, match="halfway"):
             store.commit([], [], [(b"a", b"1"), (b"b", b"2")])
@@ -374,7 +368,8 @@ def test_snapshot_survives_growth_of_map(small: KeyValueStore) -> None:
 def test_snapshot_limit_leaves_readers_for_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.storage.kv_store.LMDB_READERS_MAX", 16)
+    monkeypatch.setattr("perdure.storage.lmdb_files.LMDB_READERS_MAX", 16)
+    monkeypatch.setattr("perdure.storage.lmdb_store.LMDB_READERS_MAX", 16)
     store = LmdbStore(tmp_path)
     snapshots: list[Snapshot] = []
     with pytest.raises(PartitionUnavailable, match="too many"):

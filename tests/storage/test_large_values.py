@@ -20,7 +20,8 @@ from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.snapshots.formats.table_backup import FolderImage
 from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged, is_block, pack, unpack_if_small
-from perdure.storage.kv_store import LmdbStore, read_rows
+from perdure.storage.lmdb_files import read_rows
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.table_check import find_damage
 
 _ALL = (b"", b"\xff")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 
 @pytest.mark.parametrize("is_rewrite", [False, True])

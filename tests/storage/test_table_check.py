@@ -11,7 +11,7 @@ from tests.support.table_damage import (
     damage_branch_pages,
 )
 
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.table_check import find_damage
 
 

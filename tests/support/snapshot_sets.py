@@ -9,7 +9,7 @@ from perdure.node.snapshots.formats.saved_registers import LEFT_OUT, registers_t
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.formats.snapshot_format import SetMember, SnapshotSet, chunk_key
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 FINGERPRINT = "0f" * 16

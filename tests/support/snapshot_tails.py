@@ -19,7 +19,7 @@ from perdure.node.snapshots.formats.increment_format import (
 )
 from perdure.node.snapshots.formats.snapshot_files import claim_prefix, put_set
 from perdure.node.snapshots.formats.snapshot_format import ChainPosition
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import ObjectStore
 
 CHAIN, LATER_CHAIN = chain_name(5, 0, 1), chain_name(6, 0, 1)

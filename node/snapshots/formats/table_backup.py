@@ -18,14 +18,10 @@ from perdure.core.errors import SnapshotDamaged
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots.formats.row_chunks import Row
 from perdure.storage.disk import make_durable_folder, sync_path
-from perdure.storage.kv_store import (
-    KeyValueStore,
-    LmdbBackup,
-    LmdbStore,
-    MapFull,
-    read_rows,
-    read_value,
-)
+from perdure.storage.kv_store import KeyValueStore, MapFull
+from perdure.storage.lmdb_copies import LmdbBackup
+from perdure.storage.lmdb_files import read_rows, read_value
+from perdure.storage.lmdb_store import LmdbStore
 
 TABLES_FILE = "data.mdb"
 _UPPER = b"\xff"  # above all table numbers

@@ -64,7 +64,7 @@ from perdure.storage.data_directory import (
     write_marker,
 )
 from perdure.storage.disk import sync_path
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import ObjectStore
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 
 def encode(content: bytes) -> bytes:

@@ -19,7 +19,7 @@ from perdure.admin.metrics import cluster_metrics, maintenance_metrics, source_m
 from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
 from perdure.admin.metrics.metric_types import Kind, metrics_of
 from perdure.admin.metrics.node_metrics import PERIODIC
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 # Metrics of existing dashboards that apply here. The others are about Kafka, RocksDB and gossip.
 DASHBOARD_NAMES = (

@@ -19,7 +19,7 @@ from perdure.node.snapshots.destination.generations import (
 )
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner, claim_prefix
 from perdure.node.snapshots.pruning.pins import make_pin, save_pin
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 NOW_MS = 1_800_000_000_000

@@ -35,7 +35,7 @@ from perdure.node.snapshots.formats.snapshot_format import encode
 from perdure.node.snapshots.pruning.pins import read_pins
 from perdure.node.snapshots.restore.restore import verify_set
 from perdure.proto.outbox import SendOptions, encode_headers
-from perdure.storage.kv_store import read_rows
+from perdure.storage.lmdb_files import read_rows
 from perdure.storage.object_store import DirectoryStore
 
 _UPGRADE_DATA = Path(__file__).parents[2] / "system/process/data"

@@ -19,7 +19,8 @@ from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.meta import STORE_FORMAT_VERSION
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import Flush, PartitionStore, Rows, TableId
-from perdure.storage.kv_store import KeyValueStore, LmdbStore, MapFull
+from perdure.storage.kv_store import KeyValueStore, MapFull
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.memory import MemoryStore
 
 FINGERPRINT = b"F" * 16

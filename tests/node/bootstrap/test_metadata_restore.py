@@ -47,7 +47,7 @@ from perdure.node.bootstrap.quorum_file import read_quorums
 from perdure.node.config.model import Config
 from perdure.storage.data_directory import MEMBER_FOLDER, Marker, lock_folder, write_marker
 from perdure.storage.disk import FolderLock, OsDisk
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 FINGERPRINT = "ab" * 16
 NAMES = ("n1", "n2", "n3")

@@ -43,7 +43,7 @@ from perdure.storage.data_directory import (
     open_disk,
 )
 from perdure.storage.disk import OsDisk
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 
 PARTITIONS = 2
 MEMBERS = (("n1", "127.0.0.1:1"), ("n2", "127.0.0.1:2"), ("n3", "127.0.0.1:3"))

@@ -33,7 +33,8 @@ from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.streams.partition_streams import StreamLimits
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.storage.disk import OsDisk
-from perdure.storage.kv_store import KeyValueStore, LmdbStore
+from perdure.storage.kv_store import KeyValueStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.wal import WalSizes
 from perdure.web.codec_interface import Headers
 from perdure.web.codec_selection import make_client_codec, make_server_codec

@@ -32,7 +32,8 @@ from perdure.node.runtime.table_transfer import (
 )
 from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.storage.blocks import BLOCK_MAGIC
-from perdure.storage.kv_store import KeyValueStore, LmdbStore, Snapshot
+from perdure.storage.kv_store import KeyValueStore, Snapshot
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.memory import MemorySnapshot
 from perdure.storage.wal_format import Record
 

@@ -5,7 +5,7 @@ from perdure.node.snapshots.formats import snapshot_files
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.formats.snapshot_format import Retained, chunk_key
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 FINGERPRINT = "0f" * 16

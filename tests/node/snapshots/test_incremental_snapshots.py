@@ -36,7 +36,8 @@ from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepo
 from perdure.node.snapshots.sets.writer import SNAPSHOT_PRUNE_MS
 from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.encrypted_store import SealedStore
-from perdure.storage.kv_store import LmdbStore, read_rows
+from perdure.storage.lmdb_files import read_rows
+from perdure.storage.lmdb_store import LmdbStore
 
 FINGERPRINT = "0f" * 16
 OWNER = snapshot_files.SnapshotOwner(

@@ -46,7 +46,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
 )
 from perdure.node.snapshots.restore.restore import Target, find_set, restore, verify_set
 from perdure.storage.data_directory import lock_folder, open_disk, read_marker
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 

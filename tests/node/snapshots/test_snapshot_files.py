@@ -45,7 +45,8 @@ from perdure.node.snapshots.formats.snapshot_format import (
     set_key,
 )
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup, install_tables, read_meta
-from perdure.storage.kv_store import LmdbStore, MapFull
+from perdure.storage.kv_store import MapFull
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 
@@ -385,7 +386,7 @@ def test_install_rejects_file_without_tables(tmp_path: Path) -> None:
 def test_full_map_does_not_interrupt_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("perdure.storage.kv_store._BACKUP_HEADROOM_BYTES", 0)
+    monkeypatch.setattr("perdure.storage.lmdb_store._BACKUP_HEADROOM_BYTES", 0)
     kv_store = LmdbStore(tmp_path / "env", map_bytes=1 << 20)
     tables = fill(kv_store, 10)
     backup = LmdbTableBackup(kv_store, tmp_path / "scratch")

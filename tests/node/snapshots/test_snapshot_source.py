@@ -35,7 +35,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
 )
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup, UnpackedTables
 from perdure.node.snapshots.restore.snapshot_source import Row, SnapshotSource, SnapshotStore
-from perdure.storage.kv_store import LmdbStore
+from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 
 OURS = bytes.fromhex("ab" * 16)

@@ -33,7 +33,7 @@ from perdure.node.split import snapshot_split
 from perdure.node.split.snapshot_split import SplitTarget, split_set
 from perdure.node.streams.stream_followers import SERVICE, followers_key
 from perdure.node.streams.stream_patterns import Followed
-from perdure.storage.kv_store import read_rows
+from perdure.storage.lmdb_files import read_rows
 from perdure.storage.memory import MemoryStore, MemoryTables
 from perdure.storage.object_store import DirectoryStore
 

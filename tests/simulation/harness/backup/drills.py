@@ -34,7 +34,7 @@ from perdure.node.snapshots.formats.snapshot_format import ChainPosition, set_ke
 from perdure.node.snapshots.restore.restore import Backup, find_backup
 from perdure.server import first_start
 from perdure.storage.data_directory import PARTITIONS_FOLDER, open_disk
-from perdure.storage.kv_store import read_rows
+from perdure.storage.lmdb_files import read_rows
 from perdure.storage.object_store import ListedObject
 
 Tables = list[dict[bytes, bytes]]
