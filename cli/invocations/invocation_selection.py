@@ -52,7 +52,7 @@ PENDING = {
     "take a while. To stop it immediately without cleanup, use `perdure invocations kill`.",
     "pause": "A running invocation pauses after its current step.",
 }
-_PAGE = 500
+LIST_PAGE = 500  # invocations per request
 _CODE = re.compile(r"\[([A-Z]{2,5}[0-9]{4})\]\s*", re.ASCII)
 # Matches the node's error message for an invocation that has completed or no longer exists.
 _FINISHED = re.compile(r"\S+ has completed\b|there is no invocation ")
@@ -78,7 +78,7 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     def find_rows(self, context: CliContext, verb: str) -> Iterator[Document]:
         """Like ``find``, but yields the invocations' summaries."""
-        query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(_PAGE)}
+        query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(LIST_PAGE)}
         query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
         while True:
             document = context.client.get("/perdure/invocations", query)

@@ -113,6 +113,22 @@ def value_text(value: object) -> str:
     return plain(value)
 
 
+def detail_text(value: object) -> object:
+    """Formats a failure, dictionary or list as one line. Scalars are returned unchanged."""
+    if not isinstance(value, dict | list):
+        return value
+    if not isinstance(value, dict) or "message" not in value:
+        return value_text(value)
+    failure = cast(Document, value)
+    code = failure.get("error_code") or failure.get("code")
+    where = " ".join(
+        str(failure[name])
+        for name in ("location", "command_type", "command_name", "command_index")
+        if failure.get(name) is not None
+    )
+    return f"[{code}] {failure['message']}" + (f" (at {where})" if where else "")
+
+
 def _signal_text(index: int) -> str:
     """Returns the display name for a signal index, such as ``cancellation`` or ``awakeable 2``.
 

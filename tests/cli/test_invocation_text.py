@@ -8,8 +8,8 @@ import pytest
 from perdure.admin.invocation_status import STATUSES
 from perdure.cli.admin_client import Document
 from perdure.cli.invocations import invocation_selection
+from perdure.cli.invocations.invocation_describe import _show
 from perdure.cli.invocations.invocation_text import awaited_text, event_word, status_word
-from perdure.cli.invocations.invocations import _show
 from perdure.core.status_words import STATUS_WORDS
 from perdure.engine.outcomes import OUTCOME_NAMES
 
