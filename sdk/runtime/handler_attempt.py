@@ -4,8 +4,11 @@
 handler until all tasks are waiting, delivers the next result or signal, and repeats. Finally, new
 steps are started and new journal entries are sent.
 
-The attempt only coordinates. Its state belongs to its parts: the ``Journal``, ``StepTable``,
-``Timers``, ``SignalInbox``, ``Cancellation``, ``RunState`` and ``StepReporter``.
+The attempt owns the handler's task and event loop, the callbacks for pending results, the digests
+of the values received so far, the postponed events and the output. It also tracks whether the
+handler has ended, and which error ended the attempt. Its parts hold the remaining state, chiefly
+the ``Journal``, ``StepTable``, ``Timers``, ``SignalInbox``, ``Cancellation``, ``RunState`` and
+``StepReporter``.
 """
 
 import asyncio
