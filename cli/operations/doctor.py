@@ -135,19 +135,9 @@ def _examine(
         yield from asyncio.run(remote.check_members(config, clock, entropy))
         yield from asyncio.run(remote.check_etcd(config, clock))
     yield from asyncio.run(remote.check_store(config, entropy))
-    url = admin_url or advertised(
-        config.admin.advertised_address,
-        config.admin.bind_address,
-        config.admin.bind_address.port,
-        has_tls=config.has_tls,
-    )
-    make_tls = partial(trusting, ca_file)
-    own = config.tls.certificate_file
-    if own is not None and not (ca_file or admin_url or config.admin.advertised_address):
-        make_tls = partial(trusting_only, own)  # this machine may not trust the issuing CA
+    url, client = _make_client(config, admin_url, ca_file)
     first = processes[0]
     local = socket_in(first.base_dir, first.node_name) if admin_url is None else None
-    client = AdminClient(url, read_token(), make_tls=make_tls)
     if local is not None and _has_failures(ports):  # the node listens on other ports
         client = AdminClient(url, socket_path=local)
     try:
@@ -173,6 +163,23 @@ def _examine(
     client.close()
     read_clock = partial(cluster.read_node_clock, make_tls=partial(trusting, ca_file))
     yield from cluster.check_clocks(document, clock, read_clock)
+
+
+def _make_client(
+    config: Config, admin_url: str | None, ca_file: Path | None
+) -> tuple[str, AdminClient]:
+    """Returns the URL of the node's admin API, and a client for it."""
+    url = admin_url or advertised(
+        config.admin.advertised_address,
+        config.admin.bind_address,
+        config.admin.bind_address.port,
+        has_tls=config.has_tls,
+    )
+    make_tls = partial(trusting, ca_file)
+    own = config.tls.certificate_file
+    if own is not None and not (ca_file or admin_url or config.admin.advertised_address):
+        make_tls = partial(trusting_only, own)  # this machine may not trust the issuing CA
+    return url, AdminClient(url, read_token(), make_tls=make_tls)
 
 
 def _read_cluster(client: AdminClient, local: Path | None) -> tuple[AdminClient, Document]:
