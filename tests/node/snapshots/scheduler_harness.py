@@ -31,7 +31,8 @@ from perdure.node.snapshots.formats.snapshot_format import (
     parse_snapshot_key,
 )
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
+from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.encrypted_store import SealedStore

@@ -17,8 +17,8 @@ from perdure.node.snapshots.formats.increment_format import (
     encode_increment,
 )
 from perdure.node.snapshots.formats.log_tail import Tail
+from perdure.node.snapshots.increment_pruner import IncrementPruner
 from perdure.node.snapshots.pruning import erasure_history
-from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 
 class Mutation(NamedTuple):
@@ -131,9 +131,7 @@ MUTATIONS = [
     Mutation(
         "erasure",
         "a scrub deletes increments",
-        patch.multiple(
-            SnapshotScheduler, _delete_erased_increments=_succeed, _prune_increments=_succeed
-        ),
+        patch.multiple(IncrementPruner, delete_erased=_succeed, prune=_succeed),
         first_seed=29,
     ),
     Mutation(

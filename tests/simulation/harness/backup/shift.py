@@ -17,12 +17,12 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 from perdure import App
 from perdure.core.errors import PerdureError
 from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
-from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.set_taker import SetTaker
 
 if TYPE_CHECKING:
     from tests.simulation.harness.backup.operator import OperatorSimulation
 
-_take = SnapshotScheduler._take
+_take = SetTaker.take
 
 
 class Shift:
@@ -48,7 +48,7 @@ class Shift:
         with (
             self.process.running(),
             self._power.watching(),
-            patch.object(SnapshotScheduler, "_take", lambda *each: self._take_and_check(*each)),
+            patch.object(SetTaker, "take", lambda *each: self._take_and_check(*each)),
         ):
             self._do(self._start)
             for action in dice.choices(actions, k=dice.choice((0, 3, 6, 9))):
@@ -121,10 +121,10 @@ class Shift:
             return True
         return False
 
-    async def _take_and_check(self, scheduler: SnapshotScheduler, reason: str) -> SnapshotSet:
+    async def _take_and_check(self, taker: SetTaker, reason: str) -> SnapshotSet:
         world, marks = self._world, set(self._marks)
         accidents = world.accident_count
-        document = await _take(scheduler, reason)
+        document = await _take(taker, reason)
         # No node can notice what happens between its check and its report.
         if accidents == world.accident_count:
             world.happened["saved"] += 1

@@ -78,7 +78,8 @@ from perdure.node.snapshots.restore.snapshot_source import (
     SnapshotStore,
     origin_store,
 )
-from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
+from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.kv_store import KeyValueStore

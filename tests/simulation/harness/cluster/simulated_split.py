@@ -50,7 +50,8 @@ from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 from perdure.node.snapshots.formats.table_backup import UnpackedTables
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.restore.snapshot_source import SnapshotSource, SnapshotStore
-from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
+from perdure.node.snapshots.scheduler import SnapshotScheduler
+from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.node.split import split_state
