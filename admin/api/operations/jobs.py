@@ -216,12 +216,9 @@ async def create_job(context: Context, request: Request) -> Response:
     partition = own_partition(context)
     # A job's ID contains a partition that its node leads, so this node can't run the job.
     if partition is None:
-        caller = to_message(request.caller)
-        return await context.forwarder.forward(
-            ForwardRequest(
-                0, "POST", _JOBS_AT, request.content_type, body=request.body, caller=caller
-            )
-        )
+        caller, kind = to_message(request.caller), request.content_type
+        forwarded = ForwardRequest(0, "POST", _JOBS_AT, kind, body=request.body, caller=caller)
+        return await context.forwarder.forward(forwarded)
     if body.verb in RETRY_VERBS:
         check_supported(context, from_failure=body.verb == "continue")
     else:
