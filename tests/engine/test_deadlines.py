@@ -1,5 +1,6 @@
 """A deadline cancels an invocation in every status."""
 
+import pytest
 from msgspec.structs import replace
 from tests.engine import entries as e
 from tests.engine.coalesced_calls import BATCH, LAST, make, submit
@@ -7,9 +8,15 @@ from tests.engine.engine_harness import EngineHarness, upgraded
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.commands import Cancel
-from perdure.engine.commands.effects import BackOff
-from perdure.engine.outcomes import DEADLINE_EXCEEDED
-from perdure.engine.tables.invocations import Failure, FlowControl, Success
+from perdure.engine.commands.effects import BackOff, Fail
+from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED
+from perdure.engine.tables.invocations import (
+    Cancellation,
+    CancelReason,
+    Failure,
+    FlowControl,
+    Success,
+)
 
 
 def expiring(harness: EngineHarness, *args, **options) -> InvocationId:
@@ -81,6 +88,39 @@ def test_only_a_cancellation_after_the_deadline_is_reported_as_one() -> None:
     assert harness.result(cancelled) == DEADLINE_EXCEEDED
     assert harness.result(failed) == Failure(500, "no")
     assert isinstance(harness.result(succeeded), Success)
+    harness.check()
+
+
+def test_deadline_that_the_leader_notices_before_the_timer_is_recorded_as_the_reason() -> None:
+    harness = upgraded()
+    id = expiring(harness)
+    harness.effects(id, Fail(DEADLINE_EXCEEDED, is_cancellation=True))
+    assert harness.result(id) == DEADLINE_EXCEEDED
+    cancellation = harness.row(id).progress.cancellation
+    assert cancellation == Cancellation(CancelReason.DEADLINE, harness.now_ms)
+    harness.check()
+
+
+def test_deadline_that_the_leader_notices_does_not_replace_an_earlier_cancellation() -> None:
+    harness = upgraded()
+    id = expiring(harness)
+    harness.operate(Cancel, id)
+    harness.effects(id, Fail(DEADLINE_EXCEEDED, is_cancellation=True))
+    assert harness.row(id).progress.cancellation.reason == CancelReason.REQUESTED
+    harness.check()
+
+
+@pytest.mark.parametrize(
+    "effect",
+    [Fail(CANCELED, is_cancellation=True), Fail(DEADLINE_EXCEEDED)],
+    ids=["cancellation", "failure with the same error"],
+)
+def test_other_forced_end_is_not_blamed_on_the_deadline(effect: Fail) -> None:
+    harness = upgraded()
+    id = expiring(harness)
+    harness.effects(id, effect)
+    assert harness.result(id) == effect.failure
+    assert harness.row(id).progress.cancellation is None
     harness.check()
 
 

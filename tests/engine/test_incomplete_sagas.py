@@ -41,6 +41,17 @@ def test_flag_outlasts_its_run_and_expires_with_the_invocation() -> None:
     harness.check()
 
 
+def test_report_is_told_apart_from_the_results_of_concurrent_steps() -> None:
+    harness = upgraded()
+    id = harness.invoke()
+    step, result = report(2)
+    harness.effects(id, e.run(1), step, e.run(3))
+    harness.effects(id, e.run_result(1, b"earlier"), e.run_result(3, b"later"))
+    assert reports_of(harness, id) == ()
+    harness.effects(id, result)
+    assert reports_of(harness, id) == (b"refund",)
+
+
 @pytest.mark.parametrize("has_saga", [False, True])
 def test_abandoned_invocation_is_flagged_if_its_handler_has_opened_a_saga(has_saga: bool) -> None:
     harness = upgraded()

@@ -1,6 +1,7 @@
 """Tests when a leader's term begins and ends."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 
 import pytest
@@ -9,11 +10,11 @@ from tests.simulation.harness.node import simulated_node
 from tests.simulation.harness.node.simulated_node import HEALED, NodeLife, SimulatedNode
 
 from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX
-from perdure.core.errors import OutcomeUnknown, PerdureError, ReadOnly
+from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
-from perdure.core.limits import TIMERS_PER_RECORD_MAX
+from perdure.core.limits import OUTBOX_ERA_COUNT, TIMERS_PER_RECORD_MAX
 from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
-from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox
+from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox, encode_command
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.outcomes import KILLED
 from perdure.engine.tables.coalescing import CoalescingOptions
@@ -27,6 +28,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
+from perdure.engine.tables.timers import Outgoing, inbound_counter
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.partition.leader import Leader
@@ -83,6 +85,49 @@ def test_proposal_that_is_not_applied_when_the_term_ends_has_an_unknown_outcome(
         assert local.processor.store.applied_lsn == last_lsn
         await life.host.close()
         assert [type(each) for each in responses] == [OutcomeUnknown]
+
+    run(1, work)
+
+
+@pytest.mark.parametrize("stop", [Leader.step_down, Leader.stop_accepting])
+def test_inbound_message_is_rejected_after_a_term_and_during_a_handover(
+    stop: Callable[[Leader], None],
+) -> None:
+    message = Outgoing(0, encode_command(Kill(make_invocation_id(0, 1))))
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local = life.host.partitions[0]
+        assert local.leader.receive(1, 1, message) == 0
+        await asyncio.sleep(1)
+        stop(local.leader)
+        for sequence in (1, 2, 3):  # a duplicate, the next message, and one after a gap
+            with pytest.raises(PartitionUnavailable):
+                local.leader.receive(1, sequence, message)
+        await asyncio.sleep(1)
+        assert local.processor.store.sequences.get(inbound_counter(1)) == 1
+        await life.host.close()
+
+    run(1, work)
+
+
+def test_only_the_leader_skips_lost_messages() -> None:
+    """Each gap ends in a new era, which shows that the source has lost records."""
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local = life.host.partitions[0]
+        sequences = local.processor.store.sequences
+        local.leader.skip_messages(1, OUTBOX_ERA_COUNT)
+        await asyncio.sleep(1)
+        assert sequences.get(inbound_counter(1)) == OUTBOX_ERA_COUNT
+        local.leader.step_down()
+        local.leader.skip_messages(1, 2 * OUTBOX_ERA_COUNT)
+        await asyncio.sleep(1)
+        assert sequences.get(inbound_counter(1)) == OUTBOX_ERA_COUNT
+        await life.host.close()
 
     run(1, work)
 
