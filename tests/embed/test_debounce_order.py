@@ -5,6 +5,7 @@ import json
 
 import pytest
 from tests.embed.admin_requests import admin
+from tests.embed.frozen_clock import freeze_clock
 
 from perdure import Gather, Service, continue_as_new, step
 from perdure.testing import Durable
@@ -68,13 +69,13 @@ def test_indirect_call_to_itself_is_reported_as_a_deadlock(durable: Durable) -> 
     admin(durable, "PATCH", f"/invocations/{run.id}/kill")
 
 
-def test_scheduled_run_waits_too(durable: Durable) -> None:
+def test_scheduled_run_waits_too(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
+    freeze_clock(durable, monkeypatch)
     schedules = durable.client.schedules
-    started = durable.now
     durable.start(reindex, "a", "manual")
     # Intervals are aligned to the clock, so the first run may be due immediately.
     schedules.create("often", 25, reindex, "a", "planned")
-    durable.advance(seconds=59 - (durable.now - started).total_seconds())
+    durable.advance(seconds=59)
     assert events == ["begin manual"]
     durable.advance(seconds=95)
     assert events[1:] == ["end manual", "begin planned", "end planned", "begin planned"]

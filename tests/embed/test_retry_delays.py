@@ -7,6 +7,7 @@ from math import inf
 from typing import Any
 
 import pytest
+from tests.embed.frozen_clock import freeze_clock
 
 from perdure import Retry, RetryLater, Service, current_step, step
 from perdure.node.invoker.attempt_stream import AttemptStream
@@ -89,21 +90,20 @@ def any_service(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.usefixtures("any_service")
 @pytest.mark.parametrize("delays", [[600], [600, 900]])
 def test_early_attempt_of_the_invocation_keeps_the_delays(
-    durable: Durable, sessions: list[InvocationSession], delays: list[int]
+    durable: Durable,
+    sessions: list[InvocationSession],
+    delays: list[int],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # The clock also runs in real time, so measure from either side of the first attempts.
-    before = durable.now
+    freeze_clock(durable, monkeypatch)
     durable.client.send(call_all, delays)
-    durable.advance(seconds=0)
-    assert attempts == {delay: [1] for delay in delays}
-    after = durable.now
     for _ in range(3):
         durable.advance(seconds=100)
         assert is_backing_off(sessions[-1])
         durable.loop.call_soon(sessions[-1].retry_now)  # as a new leader would
-    durable.advance(seconds=599 - (durable.now - before).total_seconds())
+    durable.advance(seconds=299)
     assert attempts == {delay: [1] for delay in delays}
-    durable.advance(seconds=601 - (durable.now - after).total_seconds())
+    durable.advance(seconds=2)
     assert attempts == {delay: [1, 2] if delay == 600 else [1] for delay in delays}
 
 
