@@ -18,7 +18,8 @@ from perdure.admin.api.invocations.awaited import attached_to, target_of
 from perdure.admin.api.invocations.call_results import FindResult, result_finder
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.invocations.reading import InvocationReader
-from perdure.admin.api.invocations.status_reason import Reason, reason_of_result
+from perdure.admin.api.invocations.reason_json import Reason
+from perdure.admin.api.invocations.status_reason import reason_of_result
 from perdure.admin.api.invocations.wait_graph import Link
 from perdure.admin.invocation_status import PublicStatus
 from perdure.core.errors import PerdureError

@@ -20,9 +20,10 @@ from perdure.admin.api.invocations.other_signals import (
     describe_unread_signal,
 )
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, InvocationReader, link_of
+from perdure.admin.api.invocations.reason_json import Action
 from perdure.admin.api.invocations.redaction import visible_link
 from perdure.admin.api.invocations.root_cause import find_leads, trace_failure
-from perdure.admin.api.invocations.status_reason import Action, actions_on
+from perdure.admin.api.invocations.status_reason import actions_on
 from perdure.admin.api.invocations.wait_graph import (
     LINKS_MAX,
     Chain,

@@ -15,7 +15,7 @@ from perdure.admin.api.http.parameters import Parameter, parse_time
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.invocation_json import FailedAttempt, Invocation, Outcome
-from perdure.admin.api.invocations.status_reason import OUTCOMES
+from perdure.admin.api.invocations.reason_json import OUTCOMES
 from perdure.admin.api.invocations.unresolved import group_of
 from perdure.admin.error_patterns import find_origin, mask
 from perdure.admin.invocation_status import ALIASES, STATUSES

@@ -10,6 +10,7 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time, g
 from perdure.admin.api.invocations.cancel_reasons import CancelReasonName, cancel_reason_of
 from perdure.admin.api.invocations.changed_arguments import ChangedArguments, changed_arguments_of
 from perdure.admin.api.invocations.code_moves import DeploymentMove, move_of
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.running_steps import (
     ReportedProgress,
     RunningStep,
@@ -19,7 +20,6 @@ from perdure.admin.api.invocations.running_steps import (
     report_of,
     running_step,
 )
-from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.invocation_status import PublicStatus, status_of
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.outcomes import OUTCOME_NAMES, OutcomeName, outcome_of

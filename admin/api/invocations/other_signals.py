@@ -1,7 +1,7 @@
 """Explains why a signal hasn't reached its handler: it was misnamed, or lies unread."""
 
 from perdure.admin.api.invocations.invocation_json import entry_json
-from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.core.errors import UnreadSignal
 from perdure.core.ids import InvocationId
 from perdure.engine.tables.invocations import Invocation, Started

@@ -10,8 +10,9 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.invocations.awaited import AwaitedStep
-from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, waits
+from perdure.admin.api.invocations.reason_json import Reason, ReasonCode
 from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Link
+from perdure.admin.api.invocations.wait_reasons import waits
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 

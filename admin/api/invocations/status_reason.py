@@ -1,24 +1,20 @@
 """Status reasons, which explain why an invocation is in its current state.
 
 A reason is derived from the invocation's stored rows and the in-memory state of its attempts. All
-reasons are built here, so that lists, the web UI and the command line agree. Times within sentences
-use RFC 3339, so that the web UI can find and reformat them.
+reasons come from here, so that lists, the web UI and the command line agree. Times within
+sentences use RFC 3339, so that the web UI can find and reformat them.
 """
 
 from collections.abc import Mapping
-from typing import Literal
 
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
+from perdure.admin.api.http.json_types import Time, format_time
 from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
-from perdure.admin.api.invocations.cancel_reasons import (
-    CANCEL_PHRASES,
-    CancelReasonName,
-    cancel_reason_of,
-)
+from perdure.admin.api.invocations.cancel_reasons import CANCEL_PHRASES, cancel_reason_of
 from perdure.admin.api.invocations.pool_wait import PoolWait
+from perdure.admin.api.invocations.reason_json import Action, Reason, ReasonCode
 from perdure.admin.api.invocations.running_steps import (
     count_failures,
     find_next_retry,
@@ -26,6 +22,7 @@ from perdure.admin.api.invocations.running_steps import (
     report_of,
     worker_name,
 )
+from perdure.admin.api.invocations.wait_reasons import waits
 from perdure.core.errors import JournalMismatch
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.timestamps import parse_time
@@ -52,51 +49,6 @@ from perdure.node.invoker.session.retry_permits import AwaitedPermit
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.proto.step_reports import StepReport
 
-OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
-
-ReasonCode = Literal[
-    "later",
-    "key_held",
-    "limited",
-    "service_busy",
-    "no_process",
-    "host_missing",
-    "service_paused",
-    "node_busy",
-    "working",
-    "silent",
-    "worker_disconnected",
-    "worker_unresponsive",
-    "step_stopping",
-    "crash_suspect",
-    "failing",
-    "code_changed",
-    "timer",
-    "call",
-    "awakeable",
-    "promise",
-    "signal",
-    "several",
-    "by_operator",
-    "gave_up",
-    "succeeded",
-    "failed",
-    "cancelled",
-    "killed",
-]
-Action = Literal[
-    "start",
-    "retry",
-    "move",
-    "resume",
-    "pause",
-    "cancel",
-    "kill",
-    "restart-as-new",
-    "purge",
-    "purge-journal",
-]
-
 SILENT_MS = 300_000
 """How long an attempt can record nothing before its reason becomes "no recent progress".
 
@@ -108,93 +60,9 @@ OVERDUE_MS = 2_000
 
 _SHORT_CHARACTERS = 200
 _MESSAGE_CHARACTERS = 1_000
-_NAMED_MAX = 3
 _UNITS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000))
 _RETRYING = ("failing", "working", "silent")
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
-
-
-class Reason(msgspec.Struct, kw_only=True):
-    """The reason for an invocation's status.
-
-    - `sentence` is the full explanation, and `short` is a brief version for lists. Times in both
-      use RFC 3339.
-    - `next_at` is when something will next happen automatically.
-    - `waits_for` lists up to 16 of the items that the invocation is waiting for.
-    - `waits_for_count` is the total number of those items, or a lower bound if `waits_for_more` is
-      true.
-    - `waits_for_all` is false if one result is enough, and absent if the SDK doesn't report that.
-    - `place` is the invocation's position in the key's queue, starting at 1.
-    - `rule` is the pattern of the limit rule that is delaying the invocation.
-    - `deadlock` lists the objects that are deadlocked with this invocation. A unique key is listed
-      under the name of its handler.
-    - `cancel_reason` is set while the invocation is being cancelled.
-    - `waits_for_cleanup` is true if the handler has finished, but calls that it cancelled are still
-      running.
-    - `waits_to_compensate` is true if a saga is waiting for the calls that it has cancelled.
-    - `waits_to_rerun` is true if a rerun is waiting for the calls of its previous run.
-    - `error` is the start of the error message, if the invocation is failing, has failed, or was
-      paused by an error.
-    - `blocker` is set if the invocation is waiting, directly or not, for one that is failing or
-      paused. Except in lists, only partitions with the same leader are searched. The `why` route
-      is more thorough.
-    """
-
-    code: ReasonCode
-    short: str
-    sentence: str
-    since: Time
-    next_at: Given[Time] = UNSET
-    waits_for: Given[list[AwaitedStep]] = UNSET
-    waits_for_count: Given[Count] = UNSET
-    waits_for_all: Given[bool] = UNSET
-    place: Given[Count] = UNSET
-    rule: Given[str] = UNSET
-    deadlock: Given[list[str]] = UNSET
-    cancel_reason: Given[CancelReasonName] = UNSET
-    waits_for_cleanup: Given[bool] = UNSET
-    waits_for_more: Given[bool] = UNSET
-    error: Given[str] = UNSET
-    waits_to_compensate: Given[bool] = UNSET
-    waits_to_rerun: Given[bool] = UNSET
-    blocker: Given[Literal["failing", "paused"]] = UNSET
-
-    def name_saga(self) -> None:
-        """Records that a saga is waiting for its cancelled calls, and updates the wording."""
-        self.waits_to_compensate = True
-        self.short = f"about to compensate: {self.short}"
-        self.sentence = self.introduce(self.sentence)
-
-    def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
-        """Records that the invocation is being cancelled, and updates the wording to say why."""
-        self.cancel_reason, self.waits_for_cleanup = cancel_reason, waits_for_cleanup or UNSET
-        if waits_for_cleanup:
-            self.short = "waiting for its calls to clean up"
-        self.short = f"cancelling ({cancel_reason}): {self.short}"
-        self.sentence = self._introduce_cancellation(self.sentence)
-
-    def introduce(self, text: str) -> str:
-        """Prefixes ``text`` with the cancellation reason and the saga's wait, if any."""
-        if self.waits_to_compensate:
-            text = f"a saga will compensate once the calls that it cancelled have ended; {text}"
-        return self._introduce_cancellation(text)
-
-    def _introduce_cancellation(self, text: str) -> str:
-        if self.cancel_reason is UNSET:
-            return text
-        if self.waits_for_cleanup:
-            text = f"its handler has ended, but calls that it cancelled are cleaning up; {text}"
-        return f"being cancelled {CANCEL_PHRASES[self.cancel_reason]}; {text}"
-
-    def to_waiting(self) -> Waiting:
-        """Converts the ``waits_for`` fields back to a ``Waiting`` value."""
-        is_all = None if self.waits_for_all is UNSET else self.waits_for_all
-        awaited, count = tuple(self.waits_for or ()), self.waits_for_count or 0
-        return Waiting(awaited, count, is_all, bool(self.waits_for_more))
-
-    def name_deadlock(self) -> None:
-        """Replaces ``short`` with a description of the deadlock."""
-        self.short = f"deadlock: {', '.join(self.deadlock or ()) or 'with itself'}"
 
 
 class Queue(msgspec.Struct, frozen=True):
@@ -775,94 +643,6 @@ def _name_failure(reason: Reason, failure: Failure) -> None:
     message = reason.error = _one_line(failure.message)
     reason.short = _clip(f"failed: [{failure.code}] {message}", _SHORT_CHARACTERS)
     reason.sentence = f"failed with code {failure.code}: {_clip(message)}"
-
-
-# --- Waiting ------------------------------------------------------------------------------------
-
-
-def waits(waiting: Waiting, since: Time) -> Reason:
-    """Builds the status reason for an invocation awaiting calls, timers, signals or steps."""
-    awaited = waiting.awaited
-    if not awaited and waiting.count <= 1:
-        text = "waiting for an earlier step"
-        return Reason(
-            code="several", short=text, sentence=text, since=since, waits_for_count=waiting.count
-        )
-    if waiting.count == 1 and not waiting.is_sample:
-        (only,) = awaited
-        short, sentence = _alone(only)
-        code = only.kind
-        return Reason(
-            code="signal" if code in ("key", "pool", "step") else code,
-            short=short,
-            sentence=sentence,
-            since=since,
-            next_at=only.until,
-            waits_for=[only],
-            waits_for_count=1,
-        )
-    alternatives = [each for each in awaited if each.is_alternative]
-    named = [each for each in awaited if not each.is_alternative][:_NAMED_MAX]
-    count = waiting.count - len(alternatives)
-    amount = f"at least {count}" if waiting.is_sample else str(count)
-    if waiting.is_all or alternatives:
-        short = f"waiting for all of {amount}"
-    elif waiting.is_all is None:
-        short = f"waiting for {amount} result{'s' * (count != 1)}"
-    else:
-        short = f"waiting for one of {amount}"
-    sentence = short + "".join(f", or {_name(each)}" for each in alternatives)
-    if named:
-        sentence += f": {', '.join(map(_name, named))}"
-        sentence += f" and {count - len(named)} more" if count > len(named) else ""
-    times = [each.until for each in awaited if each.until is not UNSET]
-    return Reason(
-        code="several",
-        short=short,
-        sentence=sentence,
-        since=since,
-        next_at=min(times) if times else UNSET,
-        waits_for=list(awaited) or UNSET,
-        waits_for_count=waiting.count,
-        waits_for_all=given(waiting.is_all),
-        waits_for_more=waiting.is_sample or UNSET,
-    )
-
-
-def _alone(awaited: AwaitedStep) -> tuple[str, str]:
-    """Describes an invocation that is waiting for just one thing, such as a timer or a call.
-
-    Returns the values for ``Reason.short`` and ``Reason.sentence``.
-    """
-    name = _name(awaited)
-    match awaited.kind:
-        case "timer":
-            return f"sleeping until {awaited.until}", f"sleeping until {awaited.until}"
-        case "call":
-            return f"waiting for {_callee(awaited)}", f"waiting for {name}"
-        case "awakeable":
-            return "waiting for an awakeable", f"waiting for {name}, which has not been resolved"
-        case "promise":
-            return f"waiting for {name}", f"waiting for {name}, which has not been resolved"
-        case _:
-            return f"waiting for {name}", f"waiting for {name}"
-
-
-def _name(awaited: AwaitedStep) -> str:
-    match awaited.kind:
-        case "timer":
-            return f"a timer until {awaited.until}"
-        case "call":
-            id = f" ({awaited.invocation})" if awaited.target and awaited.invocation else ""
-            return f"the result of {_callee(awaited)}{id}"
-        case "awakeable":
-            return f"awakeable {awaited.id}"
-        case kind:
-            return f"{kind} {awaited.name!r}"
-
-
-def _callee(awaited: AwaitedStep) -> str:
-    return str(awaited.target or awaited.invocation or "another invocation")
 
 
 # --- Text ---------------------------------------------------------------------------------------

@@ -15,7 +15,8 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Given
 from perdure.admin.api.invocations.awaited import AwaitedStep
-from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, waits
+from perdure.admin.api.invocations.reason_json import Reason, ReasonCode
+from perdure.admin.api.invocations.wait_reasons import waits
 from perdure.admin.invocation_status import PublicStatus
 
 OTHER_SERVICE = "another service"

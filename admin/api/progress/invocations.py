@@ -12,8 +12,8 @@ from perdure.admin.api.http.forwarding import on_receiving_node
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.api.invocations.reading import InvocationReader
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.running_steps import report_of
-from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.api.invocations.wait_graph import LINKS_MAX
 from perdure.admin.maintenance.stalls import InvocationProgress
 from perdure.core.errors import BadRequest

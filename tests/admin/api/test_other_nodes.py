@@ -16,7 +16,7 @@ from perdure.admin.api.invocations.awaited import AwaitedStep
 from perdure.admin.api.invocations.explanation import Why
 from perdure.admin.api.invocations.input_previews import preview_inputs
 from perdure.admin.api.invocations.listing import list_invocations, look_up_invocations
-from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.wait_graph import Link
 from perdure.admin.api.triggers.schedules import list_schedules
 from perdure.cluster.protocol.log_types import NodeId

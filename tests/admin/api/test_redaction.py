@@ -4,9 +4,10 @@ import pytest
 from msgspec import UNSET
 
 from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.redaction import visible_link, visible_objects, visible_reason
-from perdure.admin.api.invocations.status_reason import Reason, waits
 from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Chain, Link, describe
+from perdure.admin.api.invocations.wait_reasons import waits
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import make_grant
 

@@ -31,8 +31,8 @@ from perdure.admin.api.invocations.status_reason import (
     ReasonInputs,
     actions_on,
     reason_of,
-    waits,
 )
+from perdure.admin.api.invocations.wait_reasons import waits
 from perdure.core.ids import (
     InvocationId,
     format_awakeable_id,

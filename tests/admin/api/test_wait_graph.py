@@ -4,7 +4,7 @@ import pytest
 from msgspec import UNSET
 
 from perdure.admin.api.invocations.awaited import AwaitedStep
-from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.wait_graph import (
     LINKS_MAX,
     Chain,
