@@ -108,7 +108,7 @@ _RETURNED = {
     "sdk.api.steps": "Step StepOptions",
     "sdk.api.sync": "SyncStep SyncHandler SyncBoundHandler SyncCallOptions SyncSent sync.Entries "
     "sync.Promise",
-    "sdk.client.async_client": "ClientCall",
+    "sdk.client.client_call": "ClientCall",
     "sdk.outbox.outbox": "OutboxCall",
     "sdk.client.schedules": "Schedules",
     "sdk.client.selection": "Page Refusal RetryNote",

@@ -1,102 +1,52 @@
 """The async client, for calling handlers from web applications, scripts and tests."""
 
-import asyncio
-import inspect
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import nullcontext
-from copy import copy
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
-from functools import lru_cache, partial, wraps
 from os import PathLike
 from types import TracebackType
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Concatenate,
-    ParamSpec,
-    Self,
-    TypeAlias,
-    TypeVar,
-    Unpack,
-    cast,
-)
-from urllib.parse import quote, urlsplit
+from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack
+from urllib.parse import quote
 
 import msgspec
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
-from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UPGRADE, format_host
-from perdure.core.labels import APPLIED_HEADER
-from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
+from perdure.core.host_names import HOST_HEADER, format_host
+from perdure.core.limits import CLIENT_TIMEOUT_MS
 from perdure.proto.automatic_keys import KeyMaker, is_automatic
-from perdure.sdk.api.batch_inputs import check_input
 from perdure.sdk.api.calls import handler_of, target_of
-from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
-from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.labels import LabelValues
-from perdure.sdk.api.server_options import (
-    OPTION_HEADERS,
-    add_option_headers,
-    check_unique_header,
-    warn_of_call_options,
-)
+from perdure.sdk.api.server_options import add_option_headers, check_unique_header
 from perdure.sdk.api.unique import Unique
+from perdure.sdk.client.client_call import ClientCall as ClientCall
 from perdure.sdk.client.idempotency_keys import trim_key
-from perdure.sdk.client.loop_pools import LoopPools
-from perdure.sdk.client.responses import (
-    RetriedResponse,
-    check_conclusive,
-    find_own_run,
-    is_answer,
-    is_unused,
-    raise_for_status,
-    warn_if_joined_sender,
-)
-from perdure.sdk.client.retries import Retries
+from perdure.sdk.client.responses import warn_if_joined_sender
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
-from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
-from perdure.sdk.errors import TerminalError, Unreachable
-from perdure.sdk.options import Duration, check_delay, to_seconds
-from perdure.sdk.runtime import tracing
+from perdure.sdk.client.transport import Transport
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.options import Duration
 from perdure.sdk.runtime.payloads import payloads_for
-from perdure.sdk.runtime.propagation import add_context, propagated
-from perdure.sdk.serialization.codec_interface import BINARY, Codec
+from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serialization.untyped import encode_untyped
-from perdure.sdk.steps.current_step import awaiting_invocation
-from perdure.web.buffered_response import Timeout, WholeResponse, fetch
-from perdure.web.codec_interface import Headers
+from perdure.web.buffered_response import WholeResponse
 from perdure.web.connection_pool import HttpClient
-from perdure.web.request_stream import Origin, StreamFailure
 
 if TYPE_CHECKING:
-    from uuid import UUID
-
     from perdure.sdk.api.handlers import Object
+    from perdure.sdk.client.client_call import BulkHandler, InputKey
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.schedules import Schedules
     from perdure.sdk.client.selection import Filters, Selection
-    from perdure.sdk.client.tls import TlsFiles
-
-# The slowest expected upload rate. Timeouts are extended accordingly, so large uploads can finish.
-CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
-
 
 P = ParamSpec("P")
 R = TypeVar("R")
 A = TypeVar("A")
-F = TypeVar("F", bound=Callable[..., Any])
-if TYPE_CHECKING:
-    BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
-    InputKey: TypeAlias = Callable[[Any], str | int | UUID]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
-_HEALTH_PATH = "/restate/health"  # unlike readiness, it succeeds without a quorum or workers
-_CALL_ONLY_HEADERS = (b"content-", b"idempotency-key")
 _ENTROPY = SystemEntropy()
 
 
@@ -134,8 +84,7 @@ class Client:
         ValueError: The URL is invalid, or a certificate or key can't be used.
     """
 
-    # False for the admin API, where a retry would start a slow operation all over again.
-    _can_resume_waits = True
+    _transport_class = Transport
 
     def __init__(
         self,
@@ -150,33 +99,18 @@ class Client:
         key_file: str | PathLike[str] | None = None,
         http: HttpClient | None = None,
     ) -> None:
-        self._timeout_s = None if timeout is None else to_seconds("timeout", timeout)
-        if self._timeout_s is not None and not self._timeout_s > 0:
-            raise ValueError(f"timeout must be positive or None, not {timeout!r}")
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError(
-                f"{url!r} is not a valid server URL: it must start with http:// or https://"
-            )
-        is_secure = parts.scheme == "https"
-        port = parts.port or (443 if is_secure else 80)
-        self._origin = Origin(parts.scheme, parts.hostname, port, None if is_secure else "HTTP/1.1")
-        self._base = parts.path.rstrip("/")
-        self._headers = {"authorization": f"Bearer {token}"} if token else {}
+        self._transport = self._transport_class(url, token, timeout)
         self._http = http
-        self._tls: TlsFiles | None = None
         if (ca_file, certificate_file, key_file) != (None, None, None):
             from perdure.sdk.client import tls  # rarely needed
 
             if http is not None:
                 raise ValueError("http= can't be combined with ca_file or a client certificate")
-            self._tls = tls.TlsFiles(ca_file, certificate_file, key_file)
-        self._pools = LoopPools(self._tls)
+            self._transport.use_tls(tls.TlsFiles(ca_file, certificate_file, key_file))
         is_default = admin_url is None and url.rstrip("/") == _DEFAULT_URL
         self._admin_url = _DEFAULT_ADMIN_URL if is_default else admin_url
         self._token = token
         self._admin_client: Client | None = None
-        self._response_count = 0
         self._keys = KeyMaker(_ENTROPY.bits)
         # Idempotency keys of incomplete bulk signals.
         self._unfinished_signals: dict[object, str] = {}
@@ -198,7 +132,7 @@ class Client:
 
         Requests that are in progress on other event loops are allowed to finish.
         """
-        self._pools.close()
+        self._transport.close()
         if self._http is not None:
             self._http.close()
             self._http = None
@@ -532,111 +466,19 @@ class Client:
             TerminalError: The handler failed, or the server rejected the request.
             Unreachable: The server can't be reached.
         """
+        transport = self._transport
         if "django.test.utils" in sys.modules:
             from perdure.sdk.steps.django_tests import check_server
 
-            check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
-        request = method, path, self._encode_headers(headers, body), body, may_repeat, wait_s
+            check_server(f"{transport.origin.scheme}://{transport.origin.authority.decode()}")
+        fields = transport.encode_headers(headers, body)
+        request = self, method, path, fields, body, may_repeat, wait_s
         if limit_s is not None:
-            return await self._limit(limit_s, lambda client: client._retry(*request))
-        response = await self._retry(*request)
+            return await transport.limit(limit_s, lambda limited: limited.retry(*request))
+        response = await transport.retry(*request)
         if method == "POST" and wait_s == 0 and "/send" in path:
             warn_if_joined_sender(response)
         return response
-
-    async def _retry(
-        self,
-        method: str,
-        path: str,
-        headers: Headers,
-        body: bytes,
-        may_repeat: bool,
-        wait_s: float | None,
-    ) -> WholeResponse:
-        """Sends a request until it gets a final response or has no attempts left."""
-        clock, is_wait = SystemClock(), wait_s != 0 and self._can_resume_waits
-        retries = Retries(clock.monotonic(), self._timeout_s, may_repeat, is_wait)
-        may_have_arrived = False
-        while True:
-            timeout_s = None
-            if retries.timeout_s is not None and wait_s is not None:
-                upload_s = len(body) / CLIENT_UPLOAD_BYTES_PER_SECOND_MIN
-                timeout_s = retries.timeout_s + wait_s + upload_s
-            response = await self._exchange(method, self._base + path, headers, body, timeout_s)
-            if isinstance(response, StreamFailure):
-                response = self._explain(response)
-            elif may_have_arrived:
-                if method != "GET" or wait_s is None:
-                    check_conclusive(response, is_wait)
-                if is_wait and method == "POST" and (run := find_own_run(headers, response)):
-                    method, path, body = "GET", f"/restate/invocation/{run}/attach", b""
-                    headers = [each for each in headers if not each[0].startswith(b"content-")]
-                    continue
-                response = RetriedResponse(response.status, response.headers, response.body)
-            try:
-                return raise_for_status(response, method, self.payloads)
-            except Unreachable:
-                may_have_arrived = may_have_arrived or not is_unused(response)
-                if may_have_arrived and not may_repeat:
-                    raise
-                if retries.needs_check(response, clock.monotonic()):
-                    await self._check_health(retries, response, headers)
-                    continue
-                if (pause_s := retries.on_failure(response, clock.monotonic())) is None:
-                    raise
-            if pause_s:
-                await self._pause(pause_s)
-
-    async def _check_health(
-        self, retries: Retries, failure: WholeResponse | StreamFailure, headers: Headers
-    ) -> None:
-        """Raises ``Unreachable`` unless the server is still there after an interrupted wait."""
-        clock, target = SystemClock(), self._base + _HEALTH_PATH
-        # A gateway may need the call's own headers to authenticate or route the check.
-        headers = [each for each in headers if not each[0].startswith(_CALL_ONLY_HEADERS)]
-        retries.start_checks(clock.monotonic())
-        while True:
-            check = await self._exchange("GET", target, headers, b"", retries.check_timeout_s)
-            if is_answer(check, failure):
-                retries.resume(clock.monotonic())
-                return
-            if (pause_s := retries.on_check_failure(check, clock.monotonic())) is None:
-                break
-            await self._pause(pause_s)
-        if isinstance(check, StreamFailure):
-            reason = check.message
-        else:
-            reason = f"a proxy responded with status {check.status}"
-        raise Unreachable(
-            "the outcome is unknown, because the wait was interrupted and the server didn't "
-            f"answer a health check (GET {target}): {reason}"
-        )
-
-    def _explain(self, failure: StreamFailure) -> StreamFailure:
-        """Rewrites a failure's message in terms of the client's options."""
-        if failure.kind == "timeout" and self._timeout_s is not None:
-            return StreamFailure(
-                "timeout",
-                f"the server at {self._origin.authority.decode()} didn't respond within the "
-                f"timeout of {self._timeout_s:g} s",
-            )
-        if self._origin.scheme == "https":
-            from perdure.sdk.client.tls import explain_failure  # rarely needed
-
-            return explain_failure(failure, self._tls)
-        return failure
-
-    def _encode_headers(self, headers: Mapping[str, str], body: bytes) -> Headers:
-        fields = {**self._headers, **headers}
-        if tracing.API in sys.modules:
-            fields = tracing.add_current(fields)
-        pairs: Headers = []
-        for name, text in fields.items():
-            if (name := name.lower()) == "idempotency-key":
-                text = trim_key(text)  # an embedded engine has no HTTP parser to do it
-            pairs.append((name.encode(), text.encode()))
-        pairs.append((b"content-length", str(len(body)).encode()))
-        return pairs
 
     async def _lookup_unique(
         self,
@@ -690,10 +532,10 @@ class Client:
                 'admin_url to the client, such as admin_url="http://perdure.internal:9070"'
             )
         admin = (kind or Client)(
-            self._admin_url, token=self._token, timeout=self._timeout_s, http=self._http
+            self._admin_url, token=self._token, timeout=self._transport.timeout_s, http=self._http
         )
-        admin._tls, admin._pools = self._tls, self._pools
-        admin._can_resume_waits = False
+        admin._transport.share_pools(self._transport)
+        admin._transport.can_resume_waits = False
         return admin
 
     def _make_key(self, service: str) -> str:
@@ -711,211 +553,9 @@ class Client:
     def _now(self) -> datetime:
         return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
 
-    # Only these methods need an event loop. ``SyncClient`` replaces them with ones that block.
-
-    async def _exchange(
-        self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
-    ) -> WholeResponse | StreamFailure:
-        may_queue = not target.endswith(_HEALTH_PATH)  # a check would time out behind other waits
-        pool = self._pools.current(may_queue) if self._http is None else nullcontext(self._http)
-        with pool as http:
-            timeout = None
-            # An embedded engine can't freeze on its own, and may run in virtual time.
-            if timeout_s is not None and not http.is_in_process(self._origin):
-                timeout = Timeout(timeout_s, lambda: self._response_count)
-            open_stream = partial(http.open, self._origin, method, target, headers)
-            response = await fetch(open_stream, body, silence=timeout)
-        self._response_count += isinstance(response, WholeResponse)
-        return response
-
     async def _pause(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-
-    async def _limit(self, seconds: float, request: "Callable[[Client], Awaitable[R]]") -> R:
-        """Calls ``request`` with a client, and raises ``TimeoutError`` if it takes too long."""
-        async with asyncio.timeout(seconds):
-            return await request(self)
-
-
-def captures_context(method: F) -> F:
-    """Makes an async ``ClientCall`` method read the propagated context as soon as it is called.
-
-    Its coroutine may run later, under ``gather``, or on a loop that has another context.
-    """
-
-    @wraps(method)
-    def start(self: "ClientCall", /, *args: Any, **kwargs: Any) -> Any:
-        return method(self._with_context() if propagated else self, *args, **kwargs)
-
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(start)
-    else:
-        vars(start)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return cast("F", start)
-
-
-class ClientCall:
-    """Makes calls with the options that were passed to ``Client.using``."""
-
-    # True once the headers include the propagated context, which must not be read again.
-    _has_context = False
-
-    def __init__(
-        self,
-        client: Client,
-        idempotency_key: str | None,
-        headers: dict[str, str],
-        delay: Duration | datetime,
-        scope: str | None = None,
-    ) -> None:
-        self._client = client
-        self._scope = scope
-        self._headers = headers
-        self._delay = delay
-        self._idempotency_key = idempotency_key
-
-    @captures_context
-    async def call(
-        self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
-    ) -> R:
-        """Calls a handler and returns its result. See ``Client.call``."""
-        if self._delay:
-            raise TypeError(
-                "only `send` can be delayed. To wait for the result, use `await started.result()` "
-                "on what `send` returns"
-            )
-        with awaiting_invocation():
-            codec, content = await self._request(handler, args, kwargs, is_send=False)
-        payloads = self._client.payloads
-        if payloads.codec is not None:
-            payloads = payloads_of(handler_of(handler), payloads)
-        found: R = codec.decode(payloads.decode(content) if content else content)
-        return found
-
-    @captures_context
-    async def send(
-        self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
-    ) -> Started[R]:
-        """Starts a handler without waiting for its result. See ``Client.send``."""
-        codec, content = await self._request(handler, args, kwargs, is_send=True)
-        started: Started[R] = Started(msgspec.json.decode(content)["invocationId"])
-        started.__dict__["origin"] = self._client, codec
-        return started
-
-    @captures_context
-    async def send_many(
-        self,
-        handler: "BulkHandler[A, R]",
-        inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
-        *,
-        key: "InputKey | None" = None,
-    ) -> "list[Started[R]]":
-        """Starts a handler once for each input. See ``Client.send_many``."""
-        from perdure.sdk.client.bulk_sends import (  # rarely needed
-            BulkSend,
-            SkippedInputs,
-            list_sends,
-        )
-
-        bulk = BulkSend(self, handler, SkippedInputs.of(self, handler, key))
-        await bulk.run(list_sends(handler, inputs, self._idempotency_key, key))
-        origin = self._client, handler_of(handler).signature.result
-        handles: list[Started[R]] = [Started(id) for id in bulk.check()]
-        for started in handles:
-            started.__dict__["origin"] = origin
-        return handles
-
-    def _with_context(self) -> Self:
-        """Returns these options bound to the current context, unless they are already bound."""
-        if self._has_context:
-            return self
-        bound = copy(self)
-        bound._headers, bound._has_context = add_context(self._headers, is_limited=True), True
-        return bound
-
-    async def _request(
-        self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool
-    ) -> tuple[Codec, bytes]:
-        handler, key = target_of(target)
-        if not key and handler.kind == "WORKFLOW":
-            warn_of_empty_key(handler.service_name)
-        body, headers = self._encode(handler, handler.signature.encode(args, kwargs))
-        idempotency_key = None  # a single-use workflow is already deduplicated by its key
-        if handler.kind != "WORKFLOW" or handler.service.service_options.reusable:
-            # An automatic key belongs to one call, and this object may be used for many.
-            idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
-            headers["idempotency-key"] = idempotency_key
-        verb = "send" if is_send else "call"
-        response = await self._post(handler, key, verb, body, headers, idempotency_key)
-        return handler.signature.result, response.body
-
-    def _encode(self, handler: Handler[..., Any], body: bytes) -> tuple[bytes, dict[str, str]]:
-        """Returns the request body and its headers for a call's serialized arguments.
-
-        Raises:
-            TerminalError: The input would fail a batch.
-        """
-        check_input(handler, body)
-        if not body:
-            return body, {}
-        headers = {"content-type": handler.signature.content_type or BINARY}
-        if self._client.payloads.codec is None:
-            return body, headers
-        body, extended = encode_input(handler, self._client.payloads, body, headers)
-        return body, dict(extended)
-
-    async def _post(
-        self,
-        handler: Handler[..., Any],
-        key: str | None,
-        verb: str,
-        body: bytes,
-        own_headers: Mapping[str, str],
-        idempotency_key: str | None,
-    ) -> WholeResponse:
-        """Posts an encoded call to the handler's ingress URL, and returns the response.
-
-        The headers, scope and delay from ``Client.using`` are applied. ``verb`` selects a call, a
-        send or a bulk send.
-        """
-        headers, is_send = {**self._headers, **own_headers}, verb != "call"
-        if is_send:
-            headers |= sender_headers(handler)
-        if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
-            del headers["idempotency-key"]
-        path = _format_path(handler.service_name, key, handler.name, verb, self._scope)
-        if is_send and self._delay:
-            delay = check_delay(self._delay)
-            if isinstance(delay, datetime):
-                delay = max(0, (delay - self._client._now()).total_seconds())
-            path += f"?delay={round(delay * 1000)}ms"
-        wait_s = 0 if is_send else None
-        if HOST_HEADER in headers:
-            path = HOST_PATH_PREFIX + path
-        try:
-            response = await self._client.fetch("POST", path, body, headers, wait_s=wait_s)
-        except TerminalError as error:
-            if error.code == 404 and HOST_PATH_PREFIX in error.message:
-                raise TerminalError(HOSTS_NEED_UPGRADE, code=501) from error
-            raise
-        self._client._observe(handler.service_name, idempotency_key, response)
-        if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
-            warn_of_call_options(handler, headers)
-        return response
-
-
-def _format_path(service: str, key: str | None, handler: str, verb: str, scope: str | None) -> str:
-    """Returns the ingress path for a call, a send or a bulk send."""
-    key_part = "" if key is None else f"/{quote(key, safe='')}"
-    path = f"/{_quote_name(service)}{key_part}/{_quote_name(handler)}"
-    if scope is not None:
-        return f"/restate/scope/{quote(scope, safe='')}/{verb}{path}"
-    return path if verb == "call" else f"{path}/{verb}"
-
-
-@lru_cache
-def _quote_name(name: str) -> str:
-    return quote(name, safe="")
+        """Waits between polls, or before part of a bulk send is repeated."""
+        await self._transport.pause(seconds)
 
 
 def _describe_target(

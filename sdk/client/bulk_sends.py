@@ -21,7 +21,7 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.web.buffered_response import WholeResponse
 
 if TYPE_CHECKING:
-    from perdure.sdk.client.async_client import ClientCall, InputKey
+    from perdure.sdk.client.client_call import ClientCall, InputKey
 
 KeyedArguments = tuple[str | None, tuple[Any, ...]]
 """One call's idempotency key and positional arguments. If the key is None, one is generated."""

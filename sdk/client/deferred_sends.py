@@ -12,7 +12,8 @@ from typing import Any
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import DELAY_MS_MAX, KEY_BYTES_MAX
 from perdure.sdk.api.calls import target_of
-from perdure.sdk.client.async_client import Client, ClientCall
+from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.client_call import ClientCall
 from perdure.sdk.options import Duration, check_delay
 from perdure.sdk.runtime import tracing
 

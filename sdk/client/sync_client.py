@@ -24,12 +24,14 @@ from perdure.core.clock import SystemClock, sleep
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.unique import Unique
-from perdure.sdk.client.async_client import TIMEOUT_S, Client, ClientCall
+from perdure.sdk.client.async_client import TIMEOUT_S, Client
+from perdure.sdk.client.client_call import ClientCall
 from perdure.sdk.client.loop_pools import check_outside_handler
 from perdure.sdk.client.sync_started import Runner, bind_listed, bind_started
 from perdure.sdk.client.sync_started import SyncHandle as SyncHandle
 from perdure.sdk.client.sync_started import SyncListed as SyncListed
 from perdure.sdk.client.sync_started import SyncStarted as SyncStarted
+from perdure.sdk.client.transport import Sender, Transport
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime import tracing
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -41,7 +43,7 @@ from perdure.web.request_stream import StreamFailure
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
-    from perdure.sdk.client.async_client import BulkHandler, InputKey
+    from perdure.sdk.client.client_call import BulkHandler, InputKey
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters
     from perdure.sdk.client.sync_schedules import SyncSchedules
@@ -278,23 +280,26 @@ class SyncCall:
         return traced
 
 
-class _BlockingClient(Client):
-    """A ``Client`` whose coroutines block instead of suspending, so they need no event loop."""
+class _BlockingTransport(Transport):
+    """A ``Transport`` whose coroutines block instead of suspending, so they need no event loop."""
 
-    def __init__(self, url: str, **options: Any) -> None:
-        super().__init__(url, **options)
-        self._connections = BlockingHttpClient(self._origin)
+    def __init__(self, url: str, token: str | None, timeout: Duration | None) -> None:
+        super().__init__(url, token, timeout)
+        self._connections = BlockingHttpClient(self.origin)
         self._deadline: float | None = None  # in monotonic time
 
     def close(self) -> None:
         self._connections.close()
         super().close()
 
-    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
-        return super()._connect_admin(_BlockingClient)
-
-    async def _exchange(
-        self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
+    async def exchange(
+        self,
+        sender: Sender,
+        method: str,
+        target: str,
+        headers: Headers,
+        body: bytes,
+        timeout_s: float | None,
     ) -> WholeResponse | StreamFailure:
         check_outside_handler("SyncClient")
         context = None if self._tls is None else self._tls.context
@@ -305,16 +310,25 @@ class _BlockingClient(Client):
             raise TimeoutError
         return response
 
-    async def _pause(self, seconds: float) -> None:
+    async def pause(self, seconds: float) -> None:
         sleep(min(seconds, self._seconds_left()))
 
-    async def _limit(self, seconds: float, request: Callable[[Client], Awaitable[R]]) -> R:
+    async def limit(self, seconds: float, request: Callable[[Transport], Awaitable[R]]) -> R:
         limited = copy(self)  # shares the connections, but keeps the deadline from other threads
         limited._deadline = SystemClock.monotonic() + seconds
         return await request(limited)
 
     def _seconds_left(self) -> float:
         return inf if self._deadline is None else max(self._deadline - SystemClock.monotonic(), 0)
+
+
+class _BlockingClient(Client):
+    """A ``Client`` that blocks, for both the ingress and the admin API."""
+
+    _transport_class = _BlockingTransport
+
+    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
+        return super()._connect_admin(_BlockingClient)
 
 
 class InlineRunner:

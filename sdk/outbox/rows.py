@@ -30,7 +30,7 @@ from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.input_templates import adapt_template, find_defaults
-from perdure.sdk.client.async_client import ClientCall
+from perdure.sdk.client.client_call import ClientCall
 from perdure.sdk.client.deferred_sends import check_request, find_due_time, record_send
 from perdure.sdk.steps.current_step import running_step
 from perdure.sdk.steps.once.opening import run_blocking

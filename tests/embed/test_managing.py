@@ -268,7 +268,7 @@ def test_invalid_filter_is_refused(filters: dict[str, Any]) -> None:
 
 
 def test_admin_address_is_not_guessed() -> None:
-    assert Client(token="secret")._admin()._origin.authority == b"localhost:9070"
+    assert Client(token="secret")._admin()._transport.origin.authority == b"localhost:9070"
     with pytest.raises(ValueError, match="admin_url"):
         Client("http://server.invalid", token="secret")._admin()
 

@@ -32,6 +32,7 @@ from perdure.node.ingress import routes
 from perdure.node.partition.gateway import LocalGateway
 from perdure.sdk.client import bulk_sends
 from perdure.sdk.client.async_client import Client
+from perdure.sdk.client.transport import Transport
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 from perdure.web.request_stream import StreamFailure
 
@@ -222,16 +223,16 @@ def test_skipped_positions_are_counted_in_one_warning(client: SyncClient, paths,
 
 
 def test_the_clients_own_retry_skips_nothing(client: SyncClient, caplog) -> None:
-    exchange, lost = Client._exchange, []
+    exchange, lost = Transport.exchange, []
 
-    async def lose_first_response(self: Client, *args: Any) -> Any:
+    async def lose_first_response(self: Transport, *args: Any) -> Any:
         response = await exchange(self, *args)
         if lost:
             return response
         lost.append(response)
         return StreamFailure("timeout", "no response")
 
-    with patch.object(Client, "_exchange", lose_first_response):
+    with patch.object(Transport, "exchange", lose_first_response):
         client.using(idempotency_key="retried").send_many(measure, ["a", "b"])
     assert lost
     assert "skipped" not in caplog.text

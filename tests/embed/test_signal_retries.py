@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from perdure import Client, Embedded, Service, SyncClient, TerminalError, Unreachable, signal
+from perdure import Embedded, Service, SyncClient, TerminalError, Unreachable, signal
 from perdure.core.errors import NotImplementedHere
 from perdure.node.partition.gateway import LocalGateway
+from perdure.sdk.client.transport import Transport
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.request_stream import StreamFailure
 
@@ -28,7 +29,7 @@ def client() -> Iterator[SyncClient]:
 @pytest.fixture
 def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """What the next requests meet: a ``lost`` response, an ``old`` cluster or a ``proxy``."""
-    planned, exchange = list[str](), Client._exchange
+    planned, exchange = list[str](), Transport.exchange
 
     def reject(*_: object) -> None:
         raise NotImplementedHere("a node runs an older release")
@@ -43,7 +44,7 @@ def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
             response = await exchange(*arguments)
         return StreamFailure("timeout", "no response") if "lost" in fault else response
 
-    monkeypatch.setattr(Client, "_exchange", disturb)
+    monkeypatch.setattr(Transport, "exchange", disturb)
     return planned
 
 

@@ -33,10 +33,11 @@ CYCLES = [
         "calls continuation definitions encoded_inputs handlers input_templates inputs mappings "
         "members promises rerun_states server_options states",
     ),
-    # A client returns handles and selections, which make their requests through that client.
+    # A client returns calls, handles and selections, which make their requests through that client.
     (
         "sdk.client",
-        "async_client bulk_sends erasure inspection schedules selection signals started",
+        "async_client bulk_sends client_call erasure inspection schedules selection signals "
+        "started",
     ),
     # An attempt, its event loop, its steps and its sagas call each other. Add no module.
     (

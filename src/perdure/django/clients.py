@@ -24,8 +24,9 @@ from perdure.django.servers import ClientBackend, connect_async, find_backend, i
 from perdure.sdk.api.batch_inputs import check_input, is_batch
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client import redirection
-from perdure.sdk.client.async_client import Client, ClientCall, captures_context
+from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.bulk_sends import SkippedInputs, list_sends, make_refusal
+from perdure.sdk.client.client_call import ClientCall, captures_context
 from perdure.sdk.client.deferred_sends import Accepted, find_due_time, record_send
 from perdure.sdk.client.started import Handle, Started, Status
 from perdure.sdk.client.sync_client import (

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from perdure import Client, Service, SyncClient
-from perdure.sdk.client import async_client
+from perdure.sdk.client import async_client, transport
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.web.buffered_response import WholeResponse, timed_out
 from perdure.web.request_stream import StreamFailure
@@ -28,9 +28,10 @@ class ScriptedClient(Client):
         super().__init__()
         self.checks, self.check_count = [*checks], 0
         self.script, self.seconds, self.requests = [*script], 0, []
+        self._transport.exchange, self._transport.pause = self._exchange, self._pause
         self.sync = SyncClient(client=self, runner=InlineRunner())
 
-    async def _exchange(self, method, target, headers, body, timeout_s):
+    async def _exchange(self, sender, method, target, headers, body, timeout_s):
         script = self.checks if target == "/restate/health" else self.script
         if script is self.script:
             self.requests.append((target, dict(headers).get(b"idempotency-key")))
@@ -52,6 +53,7 @@ def scripted(monkeypatch):
         client = ScriptedClient(script, checks)
         clock = SimpleNamespace(monotonic=lambda: client.seconds, now_ms=lambda: 0)
         monkeypatch.setattr(async_client, "SystemClock", lambda: clock)
+        monkeypatch.setattr(transport, "SystemClock", lambda: clock)
         return client
 
     return connect

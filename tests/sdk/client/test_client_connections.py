@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -253,7 +254,7 @@ def test_loop_can_shut_down_at_any_point_while_connecting(make_loop, closes_clie
             with asyncio.Runner(loop_factory=make_loop) as runner:
                 runner.run(abandon_call(turns))
     gc.collect()  # a socket that is still open would warn
-    assert not client._pools._pools
+    assert not client._transport._pools._pools
 
 
 def test_closing_lets_a_request_on_another_loop_finish(server):
@@ -276,7 +277,7 @@ def test_pool_outlives_its_last_connection_only_until_the_next_check(server, mon
     client = Client(server.url)
 
     async def call_and_disconnect() -> None:
-        pool = client._pools.current()
+        pool = client._transport._pools.current()
         await client.call(count)
         assert not pool.is_retired
         server.sockets[0].shutdown(socket.SHUT_RDWR)
@@ -288,6 +289,17 @@ def test_pool_outlives_its_last_connection_only_until_the_next_check(server, mon
 
 def test_client_can_be_passed_to_another_process(server):
     assert asyncio.run(pickle.loads(pickle.dumps(Client(server.url))).call(count)) == 7
+
+
+def test_closing_a_copy_leaves_the_original_with_its_pool(server):
+    async def call() -> None:
+        http = HttpClient(partial(make_client_codec, "auto"), SystemEntropy())
+        async with Client(server.url, http=http) as client:
+            copy(client).close()
+            assert await client.call(count) == 7
+            assert http.statistics().connections == 1
+
+    asyncio.run(call())
 
 
 def test_blocking_client_works_inside_an_event_loop(server):

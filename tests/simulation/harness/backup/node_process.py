@@ -24,7 +24,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.runtime import snapshot_setup
 from perdure.node.snapshots.continuous.continuous_backup import ContinuousBackup
 from perdure.node.snapshots.formats.saved_registers import registers_to_save
-from perdure.sdk.client import async_client
+from perdure.sdk.client import async_client, transport
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.steps import running
 from perdure.server.host_process import HostProcess
@@ -73,6 +73,7 @@ class NodeProcess:
             patch.object(snapshot_setup, "PoolExecutor", self._make_pool),
             patch.object(node_storage, "PoolExecutor", self._make_thread),
             patch.object(async_client, "SystemClock", lambda: self.clock),
+            patch.object(transport, "SystemClock", lambda: self.clock),
             patch.multiple(running, unfinished=OrderedSet(), executing=OrderedSet()),
             patch.object(Processor, "_apply", lambda *arguments: self._apply(*arguments)),
         ):

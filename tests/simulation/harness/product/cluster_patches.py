@@ -22,7 +22,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.node.invoker.capacity.worker_credit import WorkerCredit
 from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.workers import workers
-from perdure.sdk.client import async_client
+from perdure.sdk.client import async_client, transport
 from perdure.sdk.runtime.stream_address import local_servers
 from perdure.sdk.serving import connecting, endpoint, server_route
 from perdure.sdk.steps import current_step, step_attempt
@@ -62,6 +62,7 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
         (workers, "uuid4", draw_uuid),
         (current_step, "uuid4", draw_uuid),
         (async_client, "SystemClock", lambda: clock),
+        (transport, "SystemClock", lambda: clock),
         (connection_pool, "SystemClock", lambda: clock),
         (step_attempt, "_threads", lambda: cast(WorkerProcess, OWNER.get()).threads),
         (running_steps, "unfinished", set()),

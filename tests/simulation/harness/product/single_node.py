@@ -31,7 +31,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, RetentionConfig, WorkerConfig
 from perdure.node.workers.connections import WorkerInfo
-from perdure.sdk.client import async_client
+from perdure.sdk.client import async_client, transport
 from perdure.sdk.serving import connecting
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.steps import running as running_steps
@@ -180,6 +180,7 @@ class SingleNode:
             patch.object(entropy.SystemEntropy, "_pool", iter([])),
             patch.object(embedded_node, "_NUMBERS", iter(range(1, 1000))),
             patch.object(async_client, "SystemClock", lambda: self.clock),
+            patch.object(transport, "SystemClock", lambda: self.clock),
             patch.object(connecting, "random", self._dice),
             patch.object(running_steps, "unfinished", OrderedSet()),
             cached_schemas(),
@@ -306,7 +307,7 @@ def _kill_steps() -> None:
 
 async def _exchange(client: Client, method: str, path: str, body: bytes) -> WholeResponse:
     headers = [(b"content-type", b"application/json")]
-    response = await client._exchange(method, path, headers, body, None)
+    response = await client._transport.exchange(client, method, path, headers, body, None)
     if not isinstance(response, WholeResponse):
         raise Unreachable(response.message)
     return response
