@@ -10,7 +10,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
 import click
 
@@ -21,100 +20,65 @@ from perdure.cli.output import print_error
 from perdure.core.errors import DataDirectoryLocked, NodeUnreachable, PerdureError, UnexpectedAnswer
 from perdure.core.extras import ServerMissing, needing_server
 
-
-class Section(NamedTuple):
-    """A heading of ``perdure --help``, and the subpackage that defines its commands."""
-
-    title: str
-    package: str
-    summaries: dict[str, str]
-
-
 # The commands by task, with their summaries, so that `perdure --help` needn't import any of them.
-# A command is defined by the function of the same name in the module of the same name.
-SECTIONS = (
-    Section(
-        "Development",
-        "development",
-        {
-            "init": "Create a starter project.",
-            "dev": "Run a Python program for development, reloading it on save.",
-            "call": "Call a handler, follow its steps and print its result.",
-            "check": "Check that new code is compatible with in-flight invocations.",
-            "debug": "Replay an invocation locally in a debugger.",
-        },
-    ),
-    Section(
-        "Running nodes and workers",
-        "running",
-        {
-            "up": "Start a node, optionally with workers for a Python program.",
-            "server": "Run a node under a service manager or in a container.",
-            "run": "Serve a Python program's handlers for a separate server.",
-            "reload": "Switch workers to new code without downtime.",
-            "config": "Show the effective settings and where they come from.",
-        },
-    ),
-    Section(
-        "Services",
-        "services",
-        {
-            "deployments": "Register and manage deployments.",
-            "services": "Inspect, configure and pause services.",
-            "workers": "Inspect connected workers.",
-            "limits": "Manage concurrency limits, rate limits and batching.",
-        },
-    ),
-    Section(
-        "Invocations and data",
-        "invocations",
-        {
-            "invocations": "Inspect and manage invocations.",
-            "state": "View and edit the state of virtual objects and workflows.",
-            "streams": "Read, delete and subscribe to streams.",
-            "sql": "Query invocations and state with SQL.",
-            "erase": "Permanently erase data by label or object key.",
-        },
-    ),
-    Section(
-        "Schedules and integrations",
-        "integrations",
-        {
-            "schedules": "Manage cron and interval schedules.",
-            "hooks": "Send notifications when invocations fail, finish or pause.",
-            "webhooks": "Receive signed webhooks from other systems.",
-            "subscriptions": "Call handlers from Kafka topics and PostgreSQL outboxes.",
-            "kafka-clusters": "Manage Kafka clusters for subscriptions.",
-            "databases": "Manage PostgreSQL databases for outbox subscriptions.",
-        },
-    ),
-    Section(
-        "Operations",
-        "operations",
-        {
-            "doctor": "Diagnose problems with a node and its dependencies.",
-            "snapshots": "Back up and restore data with snapshots.",
-            "disk": "Show disk usage and compact tables.",
-            "cluster": "Inspect and configure a cluster.",
-            "nodes": "Inspect, replace and remove cluster nodes.",
-            "partitions": "Inspect partitions and control their leaders.",
-            "log": "Inspect, verify and repair the partitions' logs.",
-            "metadata": "Inspect, back up and restore the cluster's metadata.",
-            "version": "Show the version and supported service protocols.",
-        },
-    ),
-    Section(
-        "Security",
-        "security",
-        {
-            "auth": "Manage API keys, tokens and permissions.",
-            "audit": "Search and verify the audit log.",
-            "tls": "Create TLS certificates for nodes.",
-            "identity": "Manage the key that signs requests to services.",
-        },
-    ),
-)
-VERBS = {name: section for section in SECTIONS for name in section.summaries}
+# Each section has a title and a subpackage. A command is defined by the function of the same name,
+# in that subpackage's module of the same name.
+SECTIONS = {
+    ("Development", "development"): {
+        "init": "Create a starter project.",
+        "dev": "Run a Python program for development, reloading it on save.",
+        "call": "Call a handler, follow its steps and print its result.",
+        "check": "Check that new code is compatible with in-flight invocations.",
+        "debug": "Replay an invocation locally in a debugger.",
+    },
+    ("Running nodes and workers", "running"): {
+        "up": "Start a node, optionally with workers for a Python program.",
+        "server": "Run a node under a service manager or in a container.",
+        "run": "Serve a Python program's handlers for a separate server.",
+        "reload": "Switch workers to new code without downtime.",
+        "config": "Show the effective settings and where they come from.",
+    },
+    ("Services", "services"): {
+        "deployments": "Register and manage deployments.",
+        "services": "Inspect, configure and pause services.",
+        "workers": "Inspect connected workers.",
+        "limits": "Manage concurrency limits, rate limits and batching.",
+    },
+    ("Invocations and data", "invocations"): {
+        "invocations": "Inspect and manage invocations.",
+        "state": "View and edit the state of virtual objects and workflows.",
+        "streams": "Read, delete and subscribe to streams.",
+        "sql": "Query invocations and state with SQL.",
+        "erase": "Permanently erase data by label or object key.",
+    },
+    ("Schedules and integrations", "integrations"): {
+        "schedules": "Manage cron and interval schedules.",
+        "hooks": "Send notifications when invocations fail, finish or pause.",
+        "webhooks": "Receive signed webhooks from other systems.",
+        "subscriptions": "Call handlers from Kafka topics and PostgreSQL outboxes.",
+        "kafka-clusters": "Manage Kafka clusters for subscriptions.",
+        "databases": "Manage PostgreSQL databases for outbox subscriptions.",
+    },
+    ("Operations", "operations"): {
+        "doctor": "Diagnose problems with a node and its dependencies.",
+        "snapshots": "Back up and restore data with snapshots.",
+        "disk": "Show disk usage and compact tables.",
+        "cluster": "Inspect and configure a cluster.",
+        "nodes": "Inspect, replace and remove cluster nodes.",
+        "partitions": "Inspect partitions and control their leaders.",
+        "log": "Inspect, verify and repair the partitions' logs.",
+        "metadata": "Inspect, back up and restore the cluster's metadata.",
+        "version": "Show the version and supported service protocols.",
+    },
+    ("Security", "security"): {
+        "auth": "Manage API keys, tokens and permissions.",
+        "audit": "Search and verify the audit log.",
+        "tls": "Create TLS certificates for nodes.",
+        "identity": "Manage the key that signs requests to services.",
+    },
+}
+# Maps each command to its subpackage.
+VERBS = {name: package for (_, package), section in SECTIONS.items() for name in section}
 
 _EXITS = "\b\nExit codes:\n" + "\n".join(
     f"  {code:<4} {meaning}" for code, meaning in exit_codes.MEANINGS.items()
@@ -147,7 +111,7 @@ class _Verbs(click.Group):
             return None
         name = cmd_name.replace("-", "_")
         with needing_server(f"perdure {cmd_name}"):
-            module = importlib.import_module(f"perdure.cli.{VERBS[cmd_name].package}.{name}")
+            module = importlib.import_module(f"perdure.cli.{VERBS[cmd_name]}.{name}")
             command = getattr(module, name)
             gc.freeze()  # so that garbage collection skips the loaded modules
         assert isinstance(command, click.Command)
@@ -155,9 +119,9 @@ class _Verbs(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, VERBS))  # aligns the summaries across sections
-        for title, _, summaries in SECTIONS:
+        for (title, _), section in SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), line) for name, line in summaries.items()])
+                formatter.write_dl([(name.ljust(width), line) for name, line in section.items()])
 
 
 @click.group(

@@ -129,7 +129,7 @@ def render() -> str:
         options = _click_options(click.command()(decorate(lambda *_, **__: None)))
         shared[title] = [each for each in options if each.usage != "`--json`"]
         blocks += [f"## {title}", sentence, _options_table(shared[title])]
-    for title, _, section in SECTIONS:
+    for (title, _), section in SECTIONS.items():
         blocks.append(f"## {title}")
         for name in section:
             command = cli.get_command(click.Context(cli), name)

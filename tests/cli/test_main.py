@@ -4,6 +4,7 @@ import os
 import socket
 import subprocess
 import sys
+from collections import ChainMap
 from importlib.util import find_spec
 from pathlib import Path
 from typing import NoReturn
@@ -53,7 +54,7 @@ def test_help_lists_commands_by_task_without_importing_them() -> None:
         "print(*(name for name in sys.modules if name.startswith('perdure.cli.')), file=sys.stderr)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    for title, package, summaries in main.SECTIONS:
+    for (title, package), summaries in main.SECTIONS.items():
         assert f"\n{title}:\n  {next(iter(summaries))} " in done.stdout
         assert find_spec(f"perdure.cli.{package}")
         assert f"perdure.cli.{package}" not in done.stderr.split()
@@ -72,10 +73,10 @@ def test_command_lists_have_full_summaries(terminal: Terminal, verb: str) -> Non
 
 def test_command_list_matches_summaries() -> None:
     context = click.Context(cli)
-    for name, section in VERBS.items():
+    for name, line in ChainMap(*main.SECTIONS.values()).items():
         command = cli.get_command(context, name)
         assert command is not None
-        assert (command.help or "").splitlines()[0] == section.summaries[name]
+        assert (command.help or "").splitlines()[0] == line
 
 
 def test_help_lists_exit_codes(terminal: Terminal) -> None:
@@ -174,7 +175,7 @@ def test_bad_admin_address_is_usage_error(terminal: Terminal, url: str) -> None:
 def test_bug_is_reported_with_traceback(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(VERBS, "broken", main.SECTIONS[0])
+    monkeypatch.setitem(VERBS, "broken", "development")
     done = terminal.type("broken")
     assert done.code == exit_codes.BUG
     assert "Traceback" in done.err
