@@ -4,19 +4,11 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import (
-    FinishAttempt,
-    OperatorResult,
-    StartAttempt,
-)
+from perdure.engine.commands.actions import FinishAttempt, OperatorResult, StartAttempt
 from perdure.engine.commands.apply_version import STEP_RETRY_TIMES
 from perdure.engine.invocations.cancellation import rejection_for
 from perdure.engine.invocations.host_queues import update_queue
-from perdure.engine.invocations.journal_writer import (
-    JournalWriter,
-    start_session,
-    update_indexes,
-)
+from perdure.engine.invocations.journal_writer import JournalWriter, start_session, update_indexes
 from perdure.engine.invocations.pools import is_resume_counted, leave_queue, retry_now
 from perdure.engine.tables.invocations import (
     STATUS_OF,

@@ -15,14 +15,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, RETRY_FACTS
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
-from perdure.engine.tables.calls import (
-    CALLER,
-    REPEATED,
-    SUMMARY,
-    CallSummary,
-    HandlerCall,
-    Mark,
-)
+from perdure.engine.tables.calls import CALLER, REPEATED, SUMMARY, CallSummary, HandlerCall, Mark
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FROM_SERVICES, Completed, Spec
 from perdure.engine.tables.journal import Entry

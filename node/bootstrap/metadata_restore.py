@@ -29,11 +29,7 @@ from perdure.cluster.metadata.raft.configuration import (
     make_restored_quorum,
 )
 from perdure.cluster.metadata.raft.member_process import folder_of
-from perdure.cluster.metadata.raft.member_storage import (
-    decode_backup,
-    draw_storages,
-    read_identity,
-)
+from perdure.cluster.metadata.raft.member_storage import decode_backup, draw_storages, read_identity
 from perdure.cluster.metadata.raft.state_machine import encode_registers
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.log_types import NodeId

@@ -21,12 +21,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote
 
-from perdure.core.errors import (
-    AbortTimeout,
-    AttemptError,
-    ServiceUnreachable,
-    UnreadSignal,
-)
+from perdure.core.errors import AbortTimeout, AttemptError, ServiceUnreachable, UnreadSignal
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
 from perdure.core.limits import (
@@ -37,10 +32,7 @@ from perdure.core.limits import (
     RUN_HOLD_MS,
 )
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
-from perdure.engine.commands.apply_version import (
-    LABELS,
-    SAGA_HANDLERS,
-)
+from perdure.engine.commands.apply_version import LABELS, SAGA_HANDLERS
 from perdure.engine.commands.effects import (
     AttemptFailed,
     Effect,

@@ -6,13 +6,7 @@ alternative, a private event loop, would fail under gevent, inside a running loo
 
 import asyncio
 import sys
-from collections.abc import (
-    Awaitable,
-    Callable,
-    Coroutine,
-    Iterable,
-    Mapping,
-)
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from copy import copy
 from datetime import datetime
 from math import inf

@@ -22,13 +22,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec
 from perdure.core.clock import Clock
 from perdure.proto.frames import MessageType
 from perdure.proto.runs import DEFER_CANCELLATION
-from perdure.sdk.errors import (
-    AttemptOver,
-    Failure,
-    JournalMismatch,
-    OutsideHandler,
-    TerminalError,
-)
+from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch, OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 from perdure.sdk.protocol.field_numbers import AWAITING_AWAITING_ON, AWAITING_EXECUTING_SIDE_EFFECTS

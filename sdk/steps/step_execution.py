@@ -17,20 +17,11 @@ from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import AttemptReport, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep
 from perdure.sdk.detectors.except_clauses import warn_of_except_clauses
-from perdure.sdk.errors import (
-    Failure,
-    NeedsCorrection,
-    UndecodablePayload,
-)
+from perdure.sdk.errors import Failure, NeedsCorrection, UndecodablePayload
 from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime import shutdown, tracing
-from perdure.sdk.runtime.causes import (
-    drop_failure,
-    drop_tracebacks,
-    find_fault,
-    find_result,
-)
+from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks, find_fault, find_result
 from perdure.sdk.runtime.failures import CommandPlace, describe_error, log_fault
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.live_steps import KeptResult, LiveStep, LiveSteps

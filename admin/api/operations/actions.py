@@ -84,10 +84,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
-from perdure.node.invoker.session.session_statistics import (
-    is_backing_off,
-    is_incompatible,
-)
+from perdure.node.invoker.session.session_statistics import is_backing_off, is_incompatible
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
 from perdure.node.registry.rerun_options import options_for_rerun

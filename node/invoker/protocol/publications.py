@@ -8,12 +8,7 @@ import msgspec
 
 from perdure.core.errors import AttemptError
 from perdure.proto.frames import HEADER_BYTES, REQUESTED_ACK, Frame, MessageType, encode_frame
-from perdure.proto.stream_frames import (
-    Publication,
-    Stored,
-    decode_publication,
-    encode,
-)
+from perdure.proto.stream_frames import Publication, Stored, decode_publication, encode
 
 
 class ReceivedPublication(msgspec.Struct, frozen=True):

@@ -11,14 +11,7 @@ from functools import partial
 from perdure.core.host_names import normalize_host
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
-from perdure.engine.tables.invocations import (
-    Invoked,
-    Paused,
-    Queued,
-    Started,
-    Suspended,
-    Worker,
-)
+from perdure.engine.tables.invocations import Invoked, Paused, Queued, Started, Suspended, Worker
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.session.invocation_session import InvocationSession

@@ -14,11 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from perdure.core.errors import (
-    AttemptError,
-    PerdureError,
-    ServiceUnreachable,
-)
+from perdure.core.errors import AttemptError, PerdureError, ServiceUnreachable
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import NoOutput, Outcome, Recorded
@@ -42,11 +38,7 @@ from perdure.engine.tables.invocations import FlowControl, Invocation, Invoked, 
 from perdure.engine.tables.invoked_index import split_queue
 from perdure.node.invoker.attempt_stats import AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.cancellation import (
-    cancelled_at,
-    end_cancelled,
-    has_pending_cancel,
-)
+from perdure.node.invoker.cancellation import cancelled_at, end_cancelled, has_pending_cancel
 from perdure.node.invoker.capacity.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.protocol.attempt_protocol import (
@@ -61,15 +53,8 @@ from perdure.node.invoker.protocol.attempt_protocol import (
 from perdure.node.invoker.protocol.effect_batches import batches
 from perdure.node.invoker.protocol.step_starts import Reservations
 from perdure.node.invoker.protocol.wakeups import has_unseen_notification
-from perdure.node.invoker.retries import (
-    RetryState,
-    decide,
-    hook_effects_at_end,
-)
-from perdure.node.invoker.session.attempt_records import (
-    find_interruption,
-    records_of_reports,
-)
+from perdure.node.invoker.retries import RetryState, decide, hook_effects_at_end
+from perdure.node.invoker.session.attempt_records import find_interruption, records_of_reports
 from perdure.node.invoker.session.failure_facts import gather_facts, history_of, log_failure
 from perdure.node.invoker.session.gone_hosts import GoneHosts
 from perdure.node.invoker.session.placement import (

@@ -24,10 +24,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.continuous.backup_queue import BackupQueue, Cut
 from perdure.node.snapshots.continuous.chain_writer import ChainWriter
 from perdure.node.snapshots.destination.run_history import Run
-from perdure.node.snapshots.formats.increment_format import (
-    AppliedRecord,
-    chain_name,
-)
+from perdure.node.snapshots.formats.increment_format import AppliedRecord, chain_name
 from perdure.node.snapshots.formats.saved_registers import (
     count_changes,
     is_worth_saving,
