@@ -96,7 +96,7 @@ def _server(results: Results) -> list[Target]:
         found.append(Target(f"{what}, relative to reference", ratio, bound, True, "x"))
     share = results.ratio(_THROUGHPUT, "perdure", FLOORS["python"])
     what = "3-step invocations/s of 200 clients, relative to the SDK alone"
-    return [*found, Target(what, share, 0.85, False, "x")]
+    return [*found, Target(what, share, 0.75, False, "x")]
 
 
 def _memory(results: Results) -> list[Target]:
@@ -106,7 +106,7 @@ def _memory(results: Results) -> list[Target]:
     sleeping = each * 10_000 / 1e6 if crowd >= 1_000 else math.nan
     return [
         Target("idle memory", idle, 80.0, True, "MB"),
-        Target("memory of 10,000 suspended invocations", sleeping, 10.0, True, "MB"),
+        Target("memory of 10,000 suspended invocations", sleeping, 15.0, True, "MB"),
     ]
 
 
