@@ -149,6 +149,11 @@ class Nodes:
         """Returns the longest stalls since the previous call. Call it to exclude preparations."""
         return self._stalls.take() if self._stalls else {}
 
+    def crash(self, node: Node) -> float:
+        """Calls ``node.crash``, and counts the server's stalls in the meantime separately."""
+        with self._stalls.restarting() if self._stalls else nullcontext():
+            return node.crash()
+
     def using(self, system: type[Server]) -> "Nodes":
         """Returns nodes of another system, whose stalls don't count."""
         return Nodes(self.folder, self.generator, system, self.due_in_s)

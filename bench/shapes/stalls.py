@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 FIGURES = {role: f"longest stall of the {role}, ms" for role in ("server", "worker")}
+RESTART_FIGURE = "longest stall of the restarting server, ms"
+"""Has no target, because the server reads its log in one go before it accepts calls."""
 _PROBE = Path(__file__).parent / "probe"
 _NEXT_TICK_SECONDS = 0.1
 
@@ -38,16 +40,27 @@ class Stalls:
         finally:
             del self._offsets[file]
 
+    @contextmanager
+    def restarting(self) -> Iterator[None]:
+        """Counts the server's stalls during the block as ``RESTART_FIGURE``."""
+        self._collect()
+        yield
+        self._read(FIGURES | {"server": RESTART_FIGURE})
+
     def take(self) -> dict[str, float]:
         """Returns the longest stalls since the previous call, for the loops that did any work."""
         self._collect()
         longest_ms, self._longest_ms = self._longest_ms, {}
-        return {name: longest_ms[role] for role, name in FIGURES.items() if role in longest_ms}
+        return dict(sorted(longest_ms.items()))
 
     def _collect(self) -> None:
         time.sleep(_NEXT_TICK_SECONDS)  # a response can arrive before its stall is reported
+        self._read(FIGURES)
+
+    def _read(self, figures: dict[str, str]) -> None:
         for file, offset in self._offsets.items():
             for line in file.read_text()[offset:].split("\n")[:-1]:
                 role, used_ms = line.split()
-                self._longest_ms[role] = max(int(used_ms), self._longest_ms.get(role, 0))
+                figure = figures[role]
+                self._longest_ms[figure] = max(int(used_ms), self._longest_ms.get(figure, 0))
                 self._offsets[file] += len(line) + 1

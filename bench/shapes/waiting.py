@@ -212,8 +212,8 @@ def _held(node: Node, size: int, empty: Usage, empty_mb: float) -> Figures:
 def _restart(nodes: Nodes, node: Node) -> Figures:
     """Compares a restart with the median of three restarts of an empty node just before it."""
     with nodes.start() as empty:
-        empty_s = median(empty.crash() for _ in range(3))
-    seconds = node.crash()
+        empty_s = median(nodes.crash(empty) for _ in range(3))
+    seconds = nodes.crash(node)
     return {
         "first result after kill -9, s": seconds,
         "first result of an empty node, s": empty_s,

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from bench.loadgen import Generator
 from bench.shapes.node import PROGRAM, Nodes
-from bench.shapes.stalls import FIGURES, Stalls
+from bench.shapes.stalls import FIGURES, RESTART_FIGURE, Stalls
 from bench.systems.program import Program
 
 SPIN = """
@@ -41,3 +41,14 @@ def test_a_blocking_step_is_reported_once_as_a_stall_of_the_worker(tmp_path) -> 
     assert stalls[FIGURES["worker"]] >= 300
     assert stalls[FIGURES["server"]] > 0
     assert nodes.take_stalls() == {}
+
+
+def test_only_the_servers_stalls_during_a_restart_are_reported_separately(tmp_path) -> None:
+    stalls, file = Stalls(), tmp_path / "stalls"
+    stalls.prepare(file)
+    with stalls.watch(file), file.open("a", buffering=1) as probe:
+        probe.write("server 30\n")
+        with stalls.restarting():
+            probe.write("server 900\nworker 50\n")
+        probe.write("server 20\n")
+    assert stalls.take() == {FIGURES["server"]: 30, RESTART_FIGURE: 900, FIGURES["worker"]: 50}
