@@ -1,1 +1,1 @@
-"""Everything that decides what to delete from a destination."""
+"""The rules for deleting objects from a destination, and the code that prunes by them."""
