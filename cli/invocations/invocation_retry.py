@@ -100,16 +100,31 @@ def retry(
     check_release(context, "retry")
     if dry_run or include:
         check_release(context, "--dry-run" if dry_run else "--include", RETRY_FACTS)
-    chosen = [*dict.fromkeys(ids)]
-    if not ids:
-        chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
-        if chosen and not dry_run:
-            confirm(_make_question(len(chosen), from_failure), yes)
     if ids or "handler" in query:
         include = (*include, "handled")
     if ids or "cancelled" in status:
         include = (*include, "cancelled")
+    chosen = [*dict.fromkeys(ids)]
+    if not ids:
+        chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
+        if chosen and not (dry_run or yes):
+            _preview_warnings(context, chosen, include, from_failure)
+            confirm(_make_question(len(chosen), from_failure), yes=False)
     _retry_and_report(context, chosen, include, dry_run, from_failure)
+
+
+def _preview_warnings(
+    context: CliContext, chosen: list[str], include: tuple[str, ...], from_failure: bool
+) -> None:
+    """Prints a retry's warnings while the user can still decline it."""
+    if supports(context, RETRY_FACTS):
+        path = _format_path(dry_run=True, from_failure=from_failure)
+        responses = _send_batches(context, path, chosen, include)
+        _show_notes([], [row for each in responses for row in rows_of(each, "warnings")])
+
+
+def _format_path(dry_run: bool, from_failure: bool) -> str:
+    return f"{_PATH}/{'continue' if from_failure else 'retry'}{'/preview' if dry_run else ''}"
 
 
 def _make_question(count: int, from_failure: bool) -> str:
@@ -125,7 +140,7 @@ def _retry_and_report(
     dry_run: bool,
     from_failure: bool,
 ) -> None:
-    path = f"{_PATH}/{'continue' if from_failure else 'retry'}{'/preview' if dry_run else ''}"
+    path = _format_path(dry_run, from_failure)
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
     selected: list[str] = []
     callees = 0
@@ -149,7 +164,7 @@ def _retry_and_report(
             print_message(f"retry: {len(selected)} of {len(chosen)} would be {outcome} (dry run)")
         else:
             print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} {outcome}")
-        if selected and not from_failure:
+        if (selected or found["succeeded"]) and not from_failure:
             print_message(_REPEATS_STEPS)
         _show_notes(found["skipped"], found["warnings"])
         if unselected:

@@ -131,6 +131,20 @@ def test_starting_over_says_what_it_repeats(operator: Operator) -> None:
     assert (operator.count_paid_invoices(), len(set(charges))) == (1, 2)
 
 
+def test_starting_over_by_id_says_what_it_repeats(operator: Operator) -> None:
+    done = operator.retry(operator.run_during_outage(invoice))
+    assert "1 of 1 started" in done.err and "completed steps again" in done.err
+
+
+@pytest.mark.parametrize("options", [(), ("--from-failure",)])
+def test_warnings_precede_the_question(operator: Operator, options: tuple[str, ...]) -> None:
+    operator.run_during_outage(ignore_failed_receipt)
+    done = operator.retry("--handler", "send_receipt", *options, answer="n\n")
+    assert "its caller received the failure" in done.err.partition("[y/N]")[0]
+    operator.wait_until_idle()
+    assert len(mail_keys) == 1
+
+
 def test_work_after_the_failure_is_skipped_with_advice(operator: Operator) -> None:
     id = operator.run_during_outage(invoice_or_refund)
     done = operator.retry(id, "--from-failure")
