@@ -39,6 +39,7 @@ from perdure.node.registry.reusable import reusable_kind
 from perdure.node.registry.versions import (
     Presence,
     find_former,
+    find_reserve,
     find_successor,
     find_version,
     is_handler_missing,
@@ -235,7 +236,8 @@ class Catalogue:
         """Returns the route for new calls to a handler, or None if there is no such handler.
 
         The route normally leads to the service's latest revision. If that revision has no workers,
-        another may be chosen. See ``find_version``.
+        another may be chosen (see ``find_version``). If the chosen one lacks the handler, a version
+        on another node takes its calls (see ``find_reserve``).
         """
         route = self._latest.get((service, handler))
         if route is not None:
@@ -246,6 +248,10 @@ class Catalogue:
                 return None
             deployment_id = BUILTIN_ID
         route = self.pinned(deployment_id, service, handler)
+        if route is None and (
+            reserve_id := find_reserve(self.registry, service, handler, self._presence)
+        ):
+            route = self.pinned(reserve_id, service, handler)
         if route is not None:
             self._latest[service, handler] = route
         return route

@@ -95,6 +95,23 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
     return _newest(_versions(registry, service, deployment), preferred, presence) or latest
 
 
+def find_reserve(registry: Registry, service: str, handler: str, presence: Presence) -> str | None:
+    """Returns the ID of the best version with a handler, among those that only other nodes run.
+
+    Nodes run different versions during a rolling update, and a call that one of them accepts may
+    belong to any other's partition. Returns None if no such version has the handler.
+    """
+    latest = registry.deployments.get(registry.latest.get(service, ""))
+    if latest is None or not is_program(latest):
+        return None
+    versions = [
+        each
+        for each in _versions(registry, service, latest)
+        if host_of(each) in presence.reserve and _serves(each, service, handler)
+    ]
+    return _newest(versions, preferred_version(registry, service), presence)
+
+
 def preferred_version(registry: Registry, service: str) -> Deployment:
     """Returns the deployment that is the first choice for a service's calls.
 

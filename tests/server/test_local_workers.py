@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from shutil import rmtree
 from urllib.error import HTTPError, URLError
@@ -171,6 +172,31 @@ def test_a_rolling_update_stops_at_a_program_that_cannot_be_imported(tmp_path: P
         _until_ready(first)
         # A busy node passes calls on to the others, which still have the old code.
         wait_for(lambda: first.call("Shop/version"), lambda found: found == "v2")
+
+
+@pytest.mark.long
+def test_new_handler_works_through_every_node_after_the_first_is_updated(tmp_path: Path) -> None:
+    program = write_program(tmp_path)
+    with _replicas(tmp_path, program) as nodes:
+        with program.open("a") as source:
+            source.write("@shop.handler\nasync def echo(text: str) -> str:\n    return text\n")
+        nodes[0].stop()
+        nodes[0].start()
+        _until_ready(nodes[0])
+        for node in nodes:
+            wait_for(partial(_is_served, node, "Shop/echo"), bool)
+        # Distinct keys spread the calls over all partitions.
+        for number, node in enumerate(nodes * 10):
+            assert node.call("Shop/echo", "hello", key=str(number)) == "hello"
+
+
+def _is_served(node: Server, handler: str) -> bool:
+    try:
+        node.call(f"{handler}/send", "hello")
+    except HTTPError as error:
+        error.close()
+        return False
+    return True
 
 
 def _states(node: Server) -> list[str]:

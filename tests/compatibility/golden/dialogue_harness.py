@@ -197,12 +197,13 @@ class DialogueHarness:
         self.catalogue = Catalogue(registry, self.defaults, None, self.presence)
         self.run_on_loop(self.invoker.on_catalogue_change)
 
-    def set_workers(self, deployment: str, count: int) -> None:
+    def set_workers(self, deployment: str, count: int, *, is_reserve: bool = False) -> None:
         """Connects so many processes of a program's version, as ``ConnectedPrograms`` does."""
         host = host_of(self.registry.deployments[deployment])
         self.presence.connected.discard(host)
+        self.presence.reserve.discard(host)
         if count:
-            self.presence.connected.add(host)
+            (self.presence.reserve if is_reserve else self.presence.connected).add(host)
         self.catalogue.on_workers_changed()
         self.run_on_loop(lambda: self.ports.limiters.set_workers(host, count))
         self.run_on_loop(self.invoker.on_catalogue_change)

@@ -49,6 +49,27 @@ def test_older_version_with_the_handler_continues(book: Playbook) -> None:
     assert started(book.run("processes v2 1", [])) == ["a/2 v2"]
 
 
+@pytest.mark.parametrize(("own", "other"), [("v2", "v3"), ("v3", "v2")])
+def test_handler_that_only_another_node_has_runs_there(
+    book: Playbook, own: str, other: str
+) -> None:
+    for version in ("v2", "v3"):
+        book.run(f"deploy {version} S/only_{version} program=shop", [])
+    book.run(f"processes {own} 1", [])
+    book.harness.set_workers(other, 1, is_reserve=True)
+    assert started(book.run(f"invoke b S/only_{other}", [])) == [f"b/1 {other}"]
+    book.harness.set_workers(other, 0)
+    assert book.harness.catalogue.latest("S", f"only_{other}") is None
+
+
+def test_remote_worker_with_old_code_does_not_keep_a_deleted_handler_callable(
+    book: Playbook,
+) -> None:
+    book.run("processes v1 1", [])
+    connect(book, "v2", "S/new")
+    assert book.harness.catalogue.latest("S", "old") is None
+
+
 def test_workers_for_other_services_do_not_mean_a_rename(book: Playbook) -> None:
     book.run("deploy only Gpu/render program=shop", [])
     for id, version in (("v1", "1a2b"), ("only", "1a2b+Gpu")):
