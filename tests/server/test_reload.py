@@ -1,6 +1,7 @@
 """`perdure reload` and graceful shutdown: neither interrupts a step or loses a request."""
 
 import json
+import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -113,7 +114,8 @@ def test_base_installation_reloads_a_supervisor_by_directory_or_id(tmp_path: Pat
         assert len(json.loads(done.stdout)["started"]) == 2
         assert perdure(elsewhere, "reload", start=base).returncode == 1
         assert perdure(elsewhere, "reload", "--pid", str(running.supervisor.pid)).returncode == 0
-        assert "process 1 is not" in perdure(elsewhere, "reload", "--pid", "1").stderr
+        other = str(os.getpid())
+        assert f"process {other} is not" in perdure(elsewhere, "reload", "--pid", other).stderr
 
 
 def test_node_without_a_program_has_nothing_to_reload(tmp_path: Path) -> None:
