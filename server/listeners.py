@@ -76,6 +76,7 @@ class HttpListeners:
         self._open: list[_OpenListener] = []
         self._held: dict[Listener, HeldPort] = {}
         self._socket: AdminSocket | None = None
+        self._held_socket: socket.socket | None = None
         self._socket_server: HttpServer | None = None
         self._socket_keeper: asyncio.Task[None] | None = None
         self._tls_config = config.tls
@@ -174,21 +175,33 @@ class HttpListeners:
             checks.append(_behind(self.gates.get(name), on_head))
         return checks
 
-    async def open_socket(self, application: Guarded, folder: Path) -> None:
-        """Serves the admin API on a Unix socket in ``folder``, or logs a warning if it can't."""
-        from perdure.node.access.local_user import admit_local_user
-        from perdure.server.admin_socket import AdminSocket
+    def hold_socket(self, folder: Path) -> None:
+        """Binds the admin API's Unix socket in ``folder``, or logs a warning if it can't.
 
-        server = self._make_server(application, admit_local_user, application.on_head)
-        admin_socket = self._socket = AdminSocket(folder)
+        Connections queue up until ``open_socket`` is called.
+        """
+        from perdure.server.admin_socket import AdminSocket
+        from perdure.web.prebound_socket import BACKLOG
+
+        self._socket = AdminSocket(folder)
         try:
-            await server.listen_unix(admin_socket.open())
+            self._held_socket = self._socket.open()
         except OSError as error:
-            _report_unavailable(admin_socket, error)
+            _report_unavailable(self._socket, error)
         else:
-            self._socket_server = server
-            keeping = _keep_socket(admin_socket, server)
-            self._socket_keeper = spawn_critical(keeping, "admin.socket")
+            self._held_socket.listen(BACKLOG)
+
+    async def open_socket(self, application: Guarded) -> None:
+        """Serves the admin API on the socket that ``hold_socket`` has bound, if there is one."""
+        from perdure.node.access.local_user import admit_local_user
+
+        held, self._held_socket = self._held_socket, None
+        if self._socket is None or held is None:
+            return
+        server = self._make_server(application, admit_local_user, application.on_head)
+        await server.listen_unix(held)
+        self._socket_server = server
+        self._socket_keeper = spawn_critical(_keep_socket(self._socket, server), "admin.socket")
 
     def socket_path(self) -> str:
         """Returns the path of ``admin.sock``, or an empty string if the socket isn't open.
@@ -220,6 +233,9 @@ class HttpListeners:
         for held in self._held.values():
             held.close()
         self._held.clear()
+        if self._held_socket is not None:
+            self._held_socket.close()
+            self._held_socket = None
         if self._socket_keeper is not None:
             self._socket_keeper.cancel()
         if self._socket is not None:

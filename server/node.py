@@ -124,7 +124,7 @@ class Node:
             )
             if engine is not None and metrics is not None:
                 application.scrape = metrics.scrape_alone
-            await self._listeners.open_socket(application, self._startup.folder)
+            await self._listeners.open_socket(application)
         if metrics is not None:
             metrics.serve_metrics(administration.statistics, authenticators.metrics)
             self._health.mark_started(administration)

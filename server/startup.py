@@ -219,6 +219,9 @@ class Startup:
         if metadata.cluster is not None:
             # Registrations don't wait for a node that is still joining, so it may have missed one.
             await self._wait_until_read(stores.registry.load, "the registry")
+        if self._host.has_operators:
+            # Otherwise, a command that follows the first call would conclude that no node is here.
+            self._listeners.hold_socket(self.folder)
         ingress, ingress_url = await self._serve_ingress(
             runtime, metadata, stores, programs, tracer
         )

@@ -169,7 +169,8 @@ def test_bug_in_the_socket_keeper_reaches_the_exception_handler(tmp_path, monkey
         asyncio.get_running_loop().set_exception_handler(lambda _, report: reports.append(report))
         listeners, application = HttpListeners(Config(), SystemClock()), Echo()
         application.on_head = None
-        await listeners.open_socket(application, tmp_path)
+        listeners.hold_socket(tmp_path)
+        await listeners.open_socket(application)
         try:
             await until(lambda: bool(reports))
         finally:

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import threading
+from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -14,6 +15,7 @@ from tests.support.node_config import loopback_config
 from tests.system.process.calls import post_json
 
 from perdure.admin.metrics.listener_statistics import Listener
+from perdure.cli.local_node import socket_in
 from perdure.core.errors import InvalidConfiguration, PerdureError
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.services import BuiltinHandler
@@ -241,3 +243,35 @@ def test_signal_stops_node_while_admin_api_loads(
     )
     running = _run_until_stopped(loopback_config(tmp_path), None, False)
     assert asyncio.run(asyncio.wait_for(running, 60)) == 0
+
+
+def test_command_waits_while_the_admin_api_loads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_loading, may_finish = threading.Event(), threading.Event()
+
+    def load_slowly(_: object) -> None:
+        is_loading.set()
+        may_finish.wait()
+
+    monkeypatch.setattr("perdure.server.node.preload", load_slowly)
+    config = loopback_config(tmp_path)
+
+    async def work() -> bytes:
+        node = Node(config, Supervisor())
+        start = asyncio.create_task(node.start())
+        try:
+            assert await asyncio.to_thread(is_loading.wait, 30)
+            path = socket_in(config.base_dir, config.node_name)
+            assert path is not None
+            reader, writer = await asyncio.open_unix_connection(path)
+            with closing(writer):
+                writer.write(b"GET /deployments HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                may_finish.set()
+                return await reader.readline()
+        finally:
+            may_finish.set()
+            await start
+            await node.stop(is_clean=True)
+
+    assert asyncio.run(work()).split()[1] == b"200"
