@@ -23,7 +23,7 @@ from perdure.admin.maintenance.problem_types import Failing
 from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import View, acting_leader, controller
-from perdure.cluster.protocol.failure_detector import BackupSettings, NodeState, Role
+from perdure.cluster.protocol.failure_detector import BackupSettings, NodeState, Report, Role
 from perdure.cluster.protocol.leadership import LeadershipCore, ReplicaState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import (
@@ -262,6 +262,11 @@ def read_cluster_status(
     )
 
 
+def _shown_state(state: NodeState, report: Report) -> NodeState:
+    """Returns a node's state for operators, to whom it is stopping from the signal onwards."""
+    return NodeState.STOPPING if state is NodeState.ALIVE and report.is_stopping else state
+
+
 def _apply_version(runtime: Runtime) -> int:
     """Returns the highest apply version (state machine version) used by a partition on this node.
 
@@ -302,7 +307,7 @@ def clustered_status(
         NodeStatus(
             node=node,
             value=plane.membership.nodes[node],
-            state=detector.state(node),
+            state=_shown_state(detector.state(node), report),
             loop_lag_ms=report.loop_lag_ms,
             is_disk_unfit=report.is_disk_unfit,
             led_count=led[node],

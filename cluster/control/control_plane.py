@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.cluster.control.controller import Controller, view
 from perdure.cluster.control.gossip import Gossiper
@@ -133,6 +134,7 @@ class ControlPlane:
         self._node_changed = asyncio.Event()
         self._wrong_clocks: frozenset[NodeId] = frozenset()
         self._leaving: list[NodeId] = []
+        self._is_stopping = False
 
     def nodeset(self, partition: int) -> QuorumRule:
         """Chooses the replicas and quorum rule for a partition's next log segment.
@@ -262,6 +264,17 @@ class ControlPlane:
             return False
         report = self.detector.replica_report(opened.writer, partition)
         return report is not None and (report.role, report.epoch) == (Role.LEADER, opened.epoch)
+
+    def report_stopping(self) -> None:
+        """Makes the cluster status show this node as stopping, without affecting leadership.
+
+        The node may wait for its callers for a long time before ``stop``. If stops overlap, those
+        callers depend on it to take over the partitions of nodes that exit first.
+        """
+        self._is_stopping = True
+        own = self.detector.report_of(self.detector.me.node)
+        self.detector.set_report(replace(own, is_stopping=True))
+        self.detector.send_report_soon()
 
     async def stop(self, timeout_s: float) -> None:
         """Hands over the partitions that this node leads, and then announces its shutdown."""
@@ -424,6 +437,7 @@ class ControlPlane:
                 busy_percent=ports.busy_percent(),
                 is_read_only=ports.is_read_only,
                 backup_settings=ports.backup_settings,
+                is_stopping=self._is_stopping,
             )
         )
 

@@ -116,6 +116,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     is_read_only: bool = False
     # None if the release doesn't report them.
     backup_settings: BackupSettings | None = None
+    # True from the moment that the node is asked to stop. Only the cluster status reads this. The
+    # node can still take over partitions until it announces ``AnnouncedState.STOPPING``.
+    is_stopping: bool = False
 
 
 class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):

@@ -78,7 +78,7 @@ class Writer(_message.Message):
     def __init__(self, node: _Optional[int] = ..., generation: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent", "is_read_only", "backup_settings")
+    __slots__ = ("loop_lag_ms", "is_disk_unfit", "replicas", "apply_version", "clock_ms", "busy_percent", "is_read_only", "backup_settings", "is_stopping")
     LOOP_LAG_MS_FIELD_NUMBER: _ClassVar[int]
     IS_DISK_UNFIT_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +87,7 @@ class Report(_message.Message):
     BUSY_PERCENT_FIELD_NUMBER: _ClassVar[int]
     IS_READ_ONLY_FIELD_NUMBER: _ClassVar[int]
     BACKUP_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    IS_STOPPING_FIELD_NUMBER: _ClassVar[int]
     loop_lag_ms: int
     is_disk_unfit: bool
     replicas: _containers.RepeatedCompositeFieldContainer[ReplicaReport]
@@ -95,7 +96,8 @@ class Report(_message.Message):
     busy_percent: int
     is_read_only: bool
     backup_settings: BackupSettings
-    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ..., backup_settings: _Optional[_Union[BackupSettings, _Mapping]] = ...) -> None: ...
+    is_stopping: bool
+    def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ..., backup_settings: _Optional[_Union[BackupSettings, _Mapping]] = ..., is_stopping: _Optional[bool] = ...) -> None: ...
 
 class BackupSettings(_message.Message):
     __slots__ = ("destination", "key")

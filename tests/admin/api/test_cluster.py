@@ -162,6 +162,33 @@ def test_status_has_what_only_other_nodes_know() -> None:
 
 
 @pytest.mark.slow
+def test_stopping_node_blocks_a_restart_but_still_takes_over_partitions() -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        first, *stopping = cluster.nodes
+        assert not (await Operator(first).get("/perdure/cluster"))["restart_blockers"]
+        for node in stopping:
+            node.life.plane.report_stopping()
+        # Nodes of earlier releases ignore the gossiped flag, but they include this view in theirs.
+        own = await Operator(stopping[0]).get("/perdure/cluster")
+        assert own["restart_blockers"] == ["n2 is stopping"]
+        document = await Operator(first).wait_for(
+            "/perdure/cluster",
+            lambda seen: seen["restart_blockers"] == ["n2 is stopping", "n3 is stopping"],
+        )
+        assert [row["state"] for row in document["nodes"]] == ["alive", "stopping", "stopping"]
+        assert document["problems"] == []
+
+        await first.kill()
+        await Operator(stopping[0]).wait_for(
+            "/perdure/cluster",
+            lambda seen: {row.get("leader") for row in seen["partitions"]} == {"n2", "n3"},
+        )
+
+    play(scenario)
+
+
+@pytest.mark.slow
 def test_isolated_node_has_its_own_replicas() -> None:
     alone = ["failing_over", "dead", "dead"]
 
