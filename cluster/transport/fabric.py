@@ -41,7 +41,7 @@ from perdure.cluster.transport.interface import (
     StreamHandler,
     TransportStatistics,
 )
-from perdure.cluster.transport.link_probe import wait_until_stable
+from perdure.cluster.transport.link_probe import ReturnReason, wait_for_return
 from perdure.cluster.transport.network import ConnectionBroken, FrameStream, Network
 from perdure.cluster.transport.route_race import RouteRace
 from perdure.cluster.transport.session import Handlers, Session
@@ -514,14 +514,16 @@ class Fabric:
 
     async def _return_to_direct_link(self, member: _Member, relayed: Session) -> None:
         node = relayed.peer.node
-        await wait_until_stable(
+        reason = await wait_for_return(
             partial(self._short_session, member.address, node),
+            relayed,
             member.history.stable_s(asyncio.get_running_loop().time()),
         )
         log.info("fabric.link.restored", node=node, node_name=name_of(node))
-        await relayed.drain()
+        if reason is ReturnReason.LINK_IS_STABLE:  # A silent relay delivers no responses.
+            await relayed.drain()
         member.dial_now.set()
-        relayed.close("the direct link works again")
+        relayed.close(reason.value)
 
     # --- Accepting --------------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from tests.cluster.transport.fabric_harness import (
 )
 
 from perdure.cluster.protocol.routes import (
+    LINK_FLAPPING_LOSSES,
     LINK_FLAPPING_STABLE_S,
     LINK_STABLE_S,
     LINK_STALLED_HEARTBEATS,
@@ -46,6 +47,17 @@ def cut(harness: FabricHarness, *links: tuple[int, int]) -> None:
 
 def relayed(member: Member) -> dict[int, tuple[int, ...]]:
     return member.fabric.statistics().relayed
+
+
+async def start_with_avoided_link(harness: FabricHarness, count: int = 3) -> list[Member]:
+    """Starts nodes of which 2 and 3 use a relay, because their working link has been flapping."""
+    members = await start(harness, count)
+    for _ in range(LINK_FLAPPING_LOSSES):
+        harness.net.network.reset(host(2), host(3))
+        await asyncio.sleep(2)
+    assert relayed(members[1])
+    assert relayed(members[2])
+    return members
 
 
 async def check_mesh(members: list[Member]) -> None:
@@ -121,6 +133,97 @@ def test_link_that_keeps_losing_sessions_is_avoided() -> None:
         assert relayed(two) == {3: (1,)}
         await asyncio.sleep(10)
         assert not relayed(two)
+
+    on_sim(check)
+
+
+@pytest.mark.parametrize("count", [3, 4])
+@pytest.mark.parametrize("silent_link", [(1, 2), (2, 1), (1, 3), (3, 1)], ids=str)
+def test_session_leaves_a_silent_relay_for_a_working_link(count, silent_link) -> None:
+    async def check(harness: FabricHarness) -> None:
+        _, two, three, *_ = await start_with_avoided_link(harness, count)
+        (relay,) = relayed(two)[3]
+        harness.net.network.cut(*(host(relay if node == 1 else node) for node in silent_link))
+        await asyncio.sleep(1)
+        assert not relayed(two)
+        await check_mesh([two, three])
+
+    on_sim(check)
+
+
+@pytest.mark.parametrize("delay_s", [0, 0.4], ids=["idle", "slow"])
+def test_session_stays_with_a_relay_that_responds(delay_s: float) -> None:
+    async def check(harness: FabricHarness) -> None:
+        _, two, three = await start_with_avoided_link(harness)
+        for step in range(1, 11):  # The round trip grows to four times the delay.
+            delay = delay_s * step / 10
+            harness.net.network.distance = lambda *link, delay=delay: delay * (host(1) in link)
+            await asyncio.sleep(4)
+            assert (relayed(two), relayed(three)) == ({3: (1,)}, {2: (1,)})
+
+    on_sim(check)
+
+
+def test_relay_is_not_blamed_for_a_frozen_peer() -> None:
+    async def check(harness: FabricHarness) -> None:
+        _, two, _ = await start_with_avoided_link(harness)
+        harness.net.network.distance = lambda *link: 0.05 * (host(1) in link)
+        for _ in range(10):  # After each pause, the direct link is the first to respond.
+            harness.net.network.isolate(host(3))
+            await asyncio.sleep(1.53)
+            harness.net.network.heal()
+            await asyncio.sleep(1)
+            assert relayed(two) == {3: (1,)}
+
+    on_sim(check)
+
+
+def test_session_waits_for_a_silent_relay_if_the_link_is_broken_again() -> None:
+    async def check(harness: FabricHarness) -> None:
+        members = _, two, three = await start_with_avoided_link(harness)
+        events = len(two.sessions)
+        cut(harness, (2, 3), (1, 2))
+        request = asyncio.ensure_future(two.fabric.request(3, Echo("hello"), 5))
+        await asyncio.sleep(2)
+        harness.net.network.reconnect(host(1))
+        assert await request == Text("hello")
+        await check_mesh(members)
+        assert len(two.sessions) == events
+        assert (relayed(two), relayed(three)) == ({3: (1,)}, {2: (1,)})
+
+    on_sim(check)
+
+
+def test_flapping_link_is_avoided_again_once_the_relay_is_back() -> None:
+    async def check(harness: FabricHarness) -> None:
+        _, two, _ = await start_with_avoided_link(harness)
+        cut(harness, (1, 2))
+        await until(lambda: not relayed(two), 1)
+        harness.net.network.heal()
+        await asyncio.sleep(2)
+        harness.net.network.reset(host(2), host(3))
+        await asyncio.sleep(LINK_STABLE_S + 5)
+        assert relayed(two) == {3: (1,)}
+
+    on_sim(check)
+
+
+def test_session_leaves_a_silent_relay_even_if_its_peer_does_not(monkeypatch) -> None:
+    async def check(harness: FabricHarness) -> None:
+        members = _, two, old = await start(harness)
+        # Like release 0.11.0, this node responds to checks but doesn't watch its relay.
+        monkeypatch.setattr(old.fabric, "_return_to_direct_link", lambda *_: asyncio.sleep(60))
+        cut(harness, (2, 3))
+        await asyncio.sleep(6)
+        harness.net.network.heal()
+        await asyncio.sleep(3)
+        await check_mesh(members)
+        harness.net.network.isolate(host(1))
+        await asyncio.sleep(1)
+        assert (relayed(two), relayed(old)) == ({}, {2: (1,)})
+        assert await two.fabric.request(3, Echo("hello"), 0.1) == Text("hello")
+        await asyncio.sleep(5)
+        await check_mesh([two, old])
 
     on_sim(check)
 
