@@ -10,6 +10,7 @@ one. Errors aren't chained to obstore's, whose text may contain credentials.
 import os
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from typing import Any, NoReturn, TypeVar
 from urllib.parse import unquote, urlsplit
 
@@ -190,8 +191,11 @@ class CloudStore:
                 f"snapshots in {self._url} require the obstore package: pip install "
                 "'perdure[cloud]'"
             ) from error
+        make_store: Callable[..., Any] = (
+            GCSStore if self._scheme == "gs" else partial(AzureStore, endpoint=_azure_endpoint())
+        )
         try:
-            return (GCSStore if self._scheme == "gs" else AzureStore)(
+            return make_store(
                 self._bucket,
                 client_options={
                     "allow_http": True,  # only used if an endpoint's URL begins with http://
@@ -203,6 +207,16 @@ class CloudStore:
             )
         except BaseError as error:
             raise self._refused(_parse(error).reason) from None
+
+
+def _azure_endpoint() -> str:
+    """Returns the URL of the Azure storage account.
+
+    Unless it is given one, obstore also reads AZURE_ENDPOINT, which programs often use for another
+    service, such as Azure OpenAI. obstore itself reports a missing account name.
+    """
+    account = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME", "")
+    return os.environ.get("AZURE_STORAGE_ENDPOINT", f"https://{account}.blob.core.windows.net")
 
 
 def _timeout_ms(upload_bytes: int) -> int:

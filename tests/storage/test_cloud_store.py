@@ -6,10 +6,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import quote
 
+import obstore
 import pytest
 from tests.storage.azurite import azure_environment, azurite_server, make_azure_container
 from tests.storage.destination import Destination
@@ -285,6 +287,38 @@ def test_missing_library_is_reported(store: CloudStore, monkeypatch: pytest.Monk
     monkeypatch.setitem(sys.modules, "obstore.store", None)
     with pytest.raises(ObjectStoreRefused, match=r"perdure\[cloud\]"):
         store.get("k")
+
+
+# --- Azure's endpoint -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_set_first", [True, False])
+def test_programs_azure_endpoint_gets_no_requests(
+    responder: Responder, monkeypatch: pytest.MonkeyPatch, is_set_first: bool
+) -> None:
+    # Left to itself, obstore uses whichever variable comes last in the environment.
+    variables = [
+        ("AZURE_ENDPOINT", f"{responder.url}/model"),
+        ("AZURE_STORAGE_ENDPOINT", f"{responder.url}/storage"),
+    ]
+    set_variables(monkeypatch, azure_environment(responder.url))
+    monkeypatch.delenv("AZURE_STORAGE_ENDPOINT")
+    set_variables(monkeypatch, dict(variables if is_set_first else reversed(variables)))
+    responder.responses = [(200, "")]
+    CloudStore("az://bucket").put("k", b"1")
+    assert responder.paths == ["/storage/bucket/k"]
+
+
+@pytest.mark.parametrize("variables", [{}, {"AZURE_ENDPOINT": "http://127.0.0.1:1/model"}])
+def test_default_azure_endpoint_is_the_accounts_own(
+    monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]
+) -> None:
+    account = {"AZURE_STORAGE_ACCOUNT_NAME": "shop", "AZURE_STORAGE_ACCOUNT_KEY": "a2V5"}
+    set_variables(monkeypatch, account | variables)
+    client = CloudStore("az://bucket")._make_client(retries=0, timeout_ms=1_000)
+    # With an account key, signing a URL sends no request.
+    url = obstore.sign(client, "GET", "k", timedelta(minutes=1))
+    assert url.startswith("https://shop.blob.core.windows.net/bucket/k?")
 
 
 # --- Credentials that change ----------------------------------------------------------------------
