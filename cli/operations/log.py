@@ -71,9 +71,12 @@ def verify(context: CliContext, partitions: tuple[int, ...]) -> None:
         rows = rows_of(context.client.get("/perdure/logs"), "logs")
         numbers = (row.get("partition") for row in rows)
         partitions = tuple(number for number in numbers if isinstance(number, int))
-    found = [_verify(context, partition) for partition in partitions]
-    context.emit({"verifications": found}, lambda: _show_verifications(found))
-    if not all(row.get("is_sound") or row.get("is_passing") for row in found):
+    results: list[Document] = []
+    for position, partition in enumerate(partitions, 1):
+        print_message(f"Verifying partition {partition} ({position} of {len(partitions)})…")
+        results.append(_verify(context, partition))
+    context.emit({"verifications": results}, lambda: _show_verifications(results))
+    if not all(row.get("is_sound") or row.get("is_passing") for row in results):
         raise click.exceptions.Exit(1)
 
 

@@ -90,6 +90,25 @@ def test_verify_waits_for_result(terminal: Terminal, admin: FakeAdminServer) -> 
     assert (done.code, "synced bytes" in done.err) == (exit_codes.FAILED, True)
 
 
+def test_verify_reports_progress_on_stderr(terminal: Terminal, admin: FakeAdminServer) -> None:
+    for partition in (3, 5):
+        admin.documents["POST", f"/perdure/logs/{partition}/verify"] = (202, verification())
+    done = terminal.type("log", "verify", "3", "5", "--json", "--admin-url", admin.url)
+    assert done.json == {"verifications": [verification()] * 2}
+    assert done.err.splitlines() == [
+        "Verifying partition 3 (1 of 2)…",
+        "Verifying partition 5 (2 of 2)…",
+    ]
+
+
+def test_verify_names_a_partition_before_checking_it(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
+    done = terminal.type("log", "verify", "7", "8", "--admin-url", admin.url)  # neither exists
+    assert done.code != 0 and done.err.startswith("Verifying partition 7 (1 of 2)")
+    assert "partition 8" not in done.err
+
+
 def test_verify_shows_tables_that_differ(terminal: Terminal, admin: FakeAdminServer) -> None:
     path = "/perdure/logs/0/verify"
     found = Verification(partition=0, began_at_ms=1_000, ended_at_ms=2_000)
