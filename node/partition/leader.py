@@ -172,6 +172,7 @@ class Leader:
         store = self._processor.store
         self._received.clear()
         self._is_accepting = True
+        self._are_parts_stopped = False
         self._versions = _VersionGate(processor.partition)
         self._undecided = UndecidedCalls(store)
         self.outbox_sender = OutboxSender(
@@ -226,7 +227,7 @@ class Leader:
         then, or when the partition halts instead. A ``fence`` is needed only if other nodes can
         take over. ``lost_epoch`` is the epoch of the last segment that was closed with data loss.
         """
-        if self._log is not None:
+        if self._are_parts_stopped:
             self._create_parts()
         self._log = segment_log
         self.fence = fence
@@ -521,6 +522,7 @@ class Leader:
     def _end_term(self, error: PerdureError) -> None:
         self._is_leading = False
         self._announcement = None  # Applying it later as a follower must not start a term (I-14).
+        self._are_parts_stopped = True  # A follower's are stopped too, if its partition halts.
         self.invoker.stop()
         if self.fence is not None:
             self.fence.stop()

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.harness.cluster.cluster_faults import Fault
 from tests.simulation.harness.cluster.cluster_machine import THREAD_MS, ClusterLife, Machine
 from tests.simulation.harness.environment.network import NetworkFaults
-from tests.simulation.harness.node.simulated_node import CAPACITY
+from tests.simulation.harness.node.simulated_node import CAPACITY, PARTITIONS
 from tests.simulation.harness.services.service_link import POINTS, SENDS
 
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta, StorageState, node_key, resume
-from perdure.core.errors import MetadataUnavailable
+from perdure.core.errors import MembershipRefused, MetadataUnavailable
 
 if TYPE_CHECKING:
     from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
@@ -32,6 +32,7 @@ class FaultInjection:
     def __init__(self, world: "SimulatedCluster") -> None:
         self._world = world
         self._machines = world.machines
+        self._damaged: dict[int, Machine] = {}  # by partition
 
     async def run(self, plan: tuple[Fault, ...]) -> None:
         """Runs the whole plan. If a fault itself fails, the simulation fails."""
@@ -57,6 +58,8 @@ class FaultInjection:
                     await self._restart(each, "stop", fault.length)
             case "wipe":
                 await self._wipe(machine, fault)
+            case "damage":
+                await self._damage(machine, fault)
             case "sync":
                 await self._fail_sync(machine, fault)
             case "isolate" | "one way" | "reset" | "lag":
@@ -108,6 +111,22 @@ class FaultInjection:
             await self._resume(node)
             await machine.end("stop")
             await machine.start()
+
+    async def _damage(self, machine: Machine, fault: Fault) -> None:
+        """A process finds a partition's tables damaged. Later an operator makes it the leader."""
+        partition = int(fault.level * PARTITIONS)
+        # Always the same machine, because the last intact tables must survive a trimmed log.
+        machine = self._damaged.setdefault(partition, machine)
+        life = machine.life
+        if life is None or not life.is_up or partition not in life.host._replicas:
+            return
+        life.damage_tables(partition)
+        self._world.happened["tables damaged"] += 1
+        await asyncio.sleep(fault.length)
+        if machine.life is life:
+            with suppress(MembershipRefused):
+                node = life.host.identity.node_id
+                life.context.copy().run(life.host.plane.hand_over, partition, node)
 
     async def _resume(self, node: NodeId) -> None:
         while True:

@@ -21,6 +21,8 @@ STALE = (
     *("reset", "reset", "freeze", "unknown"),
 )
 DARK = (*PLAIN, "slow", "blackout", "blackout", "blackout", "blackout", "blackout")
+# Tables that a running process finds damaged. It repairs them, and is then asked to lead.
+DAMAGE = (*("damage",) * 5, "kill", "power", "stop", "isolate", "freeze", "slow")
 
 # How long each lasts, in virtual seconds: mostly just long enough to be noticed, sometimes
 # longer than any timeout of the product.
@@ -36,6 +38,7 @@ _LENGTHS: dict[str, tuple[float, ...]] = {
     "zombie": (0.9, 2.5, 4.0, 6.0, 8.0, 20.0, 30.0),
     "rolling": (0.02, 0.3, 1.0),
     "wipe": (0.05, 1.0, 8.0),
+    "damage": (0.05, 1.0, 3.0, 8.0),
     "full": (0.5, 4.0),
     "slow": (0.5, 3.0),
     "hang": (2.5, 6.0, 12.0, 30.0),

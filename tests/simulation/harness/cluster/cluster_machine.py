@@ -34,7 +34,13 @@ from perdure.cluster.protocol.membership import Addresses, NodeMeta, NodeRole
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric
 from perdure.core.entropy import Entropy
-from perdure.core.errors import DiskFull, MetadataUnavailable, PartitionUnavailable, PerdureError
+from perdure.core.errors import (
+    DiskFull,
+    MetadataUnavailable,
+    PartitionUnavailable,
+    PerdureError,
+    StoreUnreadable,
+)
 from perdure.core.ids import InvocationId
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.actions import Outcome
@@ -323,6 +329,18 @@ class ClusterLife:
         """Lets the disk respond again."""
         for thread in self._threads:
             self.context.copy().run(thread.resume)
+
+    def damage_tables(self, partition: int) -> None:
+        """Makes the process find that a partition's tables are damaged, which starts a repair."""
+        store = self.host.partitions[partition].processor.store.kv_store
+        assert isinstance(store, SimStore)
+        damage = StoreUnreadable("simulated damage", is_damaged=True)
+        self.context.copy().run(self.host._replicas[partition].repair, damage, store.start_over)
+
+    def is_repairing(self, partition: int) -> bool:
+        """Returns whether a partition is halted until its damaged tables have been emptied."""
+        replica = self.host._replicas.get(partition)
+        return replica is not None and replica._repair is not None
 
     def _wait_long(self) -> None:
         self.clock.spent += 1.0

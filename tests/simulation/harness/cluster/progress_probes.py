@@ -31,9 +31,13 @@ def is_ready(life: ClusterLife) -> bool:
 
 
 class Probes:
-    """Sends calls whose handlers call another partition, and measures how long they take."""
+    """Sends calls whose handlers call another partition, and measures how long they take.
 
-    def __init__(self, world: SimulatedCluster, dice: random.Random) -> None:
+    With ``sleep_ms``, each handler sleeps first, so that the call also needs a timer.
+    """
+
+    def __init__(self, world: SimulatedCluster, dice: random.Random, sleep_ms: int = 0) -> None:
+        self._prelude = [["sleep", sleep_ms]] if sleep_ms else []
         self.longest_seconds = 0.0
         # Calls whose nodes failed readiness before responding. They may have been accepted.
         self.abandoned: list[Request] = []
@@ -89,7 +93,7 @@ class Probes:
 
     def _make_request(self, partition: int, callee: int) -> Request:
         partition_key = key_partition_key(self._next_key(partition))
-        program = [["flow", self._next_key(callee)]]
+        program = [*self._prelude, ["flow", self._next_key(callee)]]
         command = Invoke(
             id=make_invocation_id(partition_key, self._dice.getrandbits(128)),
             target=Target("Worker", "go", None, HandlerKind.SERVICE),

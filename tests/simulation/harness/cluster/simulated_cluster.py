@@ -307,6 +307,8 @@ class SimulatedCluster:
             for led in life.host.partitions:
                 partition = led.processor.partition
                 state = life.host.plane.leaderships.state(partition)
+                if life.is_repairing(partition):
+                    continue
                 if led.processor.halted is not None:
                     raise led.processor.halted
                 if state is ReplicaState.BROKEN:

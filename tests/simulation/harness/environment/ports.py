@@ -164,6 +164,14 @@ class SimStore(MemoryStore):
             raise MapFull
         tables.disk.step()  # … or after it, never in the middle
 
+    def start_over(self) -> bool:
+        """Empties the tables, as ``LmdbStore.start_over`` does with a damaged file."""
+        if self._life != self.tables.disk.life:
+            return False
+        self.tables.committed = {}
+        self.refresh()
+        return True
+
     def grow(self) -> bool:
         self.tables.map_bytes *= 2
         return True
