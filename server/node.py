@@ -3,6 +3,7 @@
 ``startup.py`` opens the components, and ``shutdown.py`` closes them in a safe order.
 """
 
+import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
@@ -11,12 +12,14 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
 from perdure.core.errors import DiskFull, Draining
 from perdure.core.executor import run_in_executor
+from perdure.core.task_set import cancel_and_wait
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.model import Config
 from perdure.node.ingress.application import IngressApplication
 from perdure.node.ingress.node_health import NodeHealth, WorkerHealth
 from perdure.node.partition.gateway import LocalPartition
+from perdure.node.registry.versions import is_program
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.modes import as_cluster
 from perdure.server.host_process import HostProcess
@@ -40,6 +43,8 @@ log = structured_logging.logger("node")
 CALLS_END_MS = 2_000
 # Once its workers have exited, a node gives the last sends this long to be stored.
 SENDS_END_MS = 500
+# How often a stopping node checks for remaining workers. This is well below ``CALLS_END_MS``.
+_WORKERS_POLL_MS = 100
 
 
 class SupervisedWorkers(WorkerHealth, Protocol):
@@ -243,7 +248,7 @@ class Node:
 
         The wait for requests ends ``shutdown-timeout`` after this call. It is cut to a short fixed
         period if no call can finish: the node is read-only, or it has stopped its workers and there
-        is no other machine.
+        is no other machine or no other worker.
         """
         self._shutdown.is_requested = True
         components = self._components
@@ -278,13 +283,48 @@ class Node:
     async def _stop_serving(self, components: CoreComponents, *, is_clean: bool) -> None:
         if is_clean:
             log.info("node.draining")
+            if (cluster := as_cluster(components.runtime)) is not None:
+                cluster.plane.report_stopping()
         wait_ms = await self._stop_workers(components.ingress, is_clean=is_clean)
         self._listeners.stop_accepting()
         components.activity.change_feed.close()
         if is_clean:
             await self._listeners.retire()
-            await components.ingress.drain(wait_ms)
+            await self._drain(components.ingress, wait_ms)
             await self._listeners.aclose()
+
+    async def _drain(self, ingress: IngressApplication, wait_ms: int) -> None:
+        """Waits for pending requests, unless that only keeps the last workers from restarting."""
+        if self.worker_group is None:
+            await ingress.drain(wait_ms)
+            return
+        watch = self._supervisor.start("ingress.workers", self._end_drain_without_workers())
+        try:
+            await ingress.drain(wait_ms)
+        finally:
+            await cancel_and_wait(watch)
+
+    async def _end_drain_without_workers(self) -> None:
+        """Ends the wait for requests once there has been no worker for ``CALLS_END_MS``.
+
+        One check wouldn't do, because the other nodes may be stopping their workers too.
+        """
+        clock = self._host_process.clock
+        seen_at = clock.monotonic()
+        while clock.monotonic() - seen_at < CALLS_END_MS / 1000:
+            await asyncio.sleep(_WORKERS_POLL_MS / 1000)
+            if self._has_workers():
+                seen_at = clock.monotonic()
+        self.end_drain()
+
+    def _has_workers(self) -> bool:
+        """Returns whether any worker is connected, may reconnect, or is served at an address."""
+        store = self.components.registry
+        return (
+            bool(self.components.programs.processes())
+            or bool(store.presence.returning)
+            or not all(map(is_program, store.registry.deployments.values()))
+        )
 
     async def _stop_workers(self, ingress: IngressApplication, *, is_clean: bool) -> int:
         """Stops the workers that this node supervises, if any.

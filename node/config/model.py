@@ -582,10 +582,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         ),
         "How long to wait for in-flight requests during shutdown, counted from the signal. A node "
         "that runs a program stops its workers in the meantime, and waits only if its cluster has "
-        "other machines to finish the calls. The node needs another 30 seconds to hand over its "
-        "partitions and flush its tables, so allow for both in your service manager's stop "
-        "timeout. A standalone node with `snapshots.destination` may wait for this long a second "
-        "time to complete its backup.",
+        "other machines, and a worker or a service at an address to finish the calls. The node "
+        "needs another 30 seconds to hand over its partitions and flush its tables, so allow for "
+        "both in your service manager's stop timeout. A standalone node with "
+        "`snapshots.destination` may wait for this long a second time to complete its backup.",
     )
     read_only: bool = setting(
         False,
