@@ -101,8 +101,33 @@ async def _fill(folder: Path) -> dict[str, str]:
         program.conditions.remove("can't ship")
         ids["rerun"] = (await run.rerun(from_step="perform")).id
         await _wait_for_step("wait")
+
+        ids |= await _continue_from_failure(engine)
     program.conditions.clear()
     return ids
+
+
+async def _continue_from_failure(engine: Embedded) -> dict[str, str]:
+    """Lets a call and its caller fail, continues both, and returns their IDs."""
+    program.conditions.add("can't print")
+    run = await engine.send(program.recovered_caller)
+    with suppress(TerminalError):
+        await run.result()
+    program.conditions.remove("can't print")
+    await engine.list(handler="recovered_caller").retry(from_failure=True)
+    await _wait_for_step("wait")
+
+    async def find(name: str) -> str:
+        listed = await until(
+            lambda: _list_unfinished(engine, name), lambda found: any(map(_is_waiting, found))
+        )
+        return listed[0].id
+
+    return {name: await find(name) for name in ("recovered_call", "recovered_caller")}
+
+
+async def _list_unfinished(engine: Embedded, handler: str) -> list[Listed]:
+    return [each async for each in engine.list(handler=handler) if each.status != "failed"]
 
 
 def _is_waiting(invocation: Listed) -> bool:

@@ -6,6 +6,7 @@ The journals in ``data`` were recorded with this code, so add handlers instead o
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import timedelta
 from uuid import uuid4
 
 from perdure import (
@@ -31,6 +32,7 @@ sync_trips = sync.Service("SyncTrips", elsewhere=True)
 effects: list[tuple[str, str]] = []
 # Circumstances that apply only while the journals are being recorded.
 conditions: set[str] = set()
+_FOREVER = timedelta(days=36500)
 
 
 def _perform(action: str) -> None:
@@ -243,6 +245,24 @@ async def with_refused_input() -> str:
         await wait_for_upgrade()
         return str(error)
     return "sent"
+
+
+@trips.handler(retention=_FOREVER, journal_retention=_FOREVER)
+async def recovered_call() -> str:
+    await perform("charge")
+    await perform("print")
+    await wait_for_upgrade()
+    await perform("mail")
+    return "ticket"
+
+
+@trips.handler(retention=_FOREVER, journal_retention=_FOREVER)
+async def recovered_caller() -> str:
+    await perform("quote")
+    ticket = await recovered_call()
+    await signal("upgraded", bool)
+    await perform("confirm")
+    return ticket
 
 
 class Flight(Object, elsewhere=True, lazy_state=True):

@@ -15,6 +15,7 @@ RELEASE_COMMITS = {
     "0.8.0": "be3cb65b",
     "0.9.0": "fed519ca",
     "0.10.0": "b65174ce9",
+    "0.11.0": "b3558707",
 }
 PREVIOUS_RELEASE = list(RELEASE_COMMITS)[-1]
 CURRENT = (sys.executable, "-m", "perdure")

@@ -15,7 +15,11 @@ from tests.support.child_process import wait_listening
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
 from tests.system.process.calls import post_json, request
-from tests.system.process.upgrade_data import UpgradeServices, cluster_settings
+from tests.system.process.upgrade_data import (
+    UpgradeServices,
+    cluster_settings,
+    continue_from_failure,
+)
 
 pytestmark = pytest.mark.long
 
@@ -103,11 +107,25 @@ async def _go_on(server: ServerProcess, services: UpgradeServices) -> None:
     assert await result("Stock/milk/add") == 4
     assert await result("Bank/audit") == "audited 1999"
     assert await result("Bank/transfer") == "transfer begun, transfer done"
+    steps = ["confirmed o1", "transfer done"]
+    if "Claim/appeal" in rows:
+        assert await result("Claim/appeal") == "heard, decided"
+        (services.steps_file.parent / "approved").touch()
+        assert await _continue_again(server) == "filed, read, approved"
+        steps += ["approved", "decided"]
     rows = await _invocations(admin)
     unfinished = [target for target, row in rows.items() if row["status"] != "completed"]
     assert unfinished == ["Stock/tea/add"]  # scheduled for later
-    assert sorted(services.steps) == ["confirmed o1", "transfer done"]
+    assert sorted(services.steps) == sorted(steps)
     assert server.terminate() == 0
+
+
+async def _continue_again(server: ServerProcess) -> Any:
+    """Continues a caller that has failed twice along with its call, and returns its result."""
+    response = await request(server.admin_port, "GET", "/perdure/invocations?handler=file")
+    (latest,) = (row["id"] for row in response.json()["invocations"] if not row.get("rerun_as"))
+    (run,) = await continue_from_failure(server.admin_port, [latest])
+    return (await request(server.ingress_port, "GET", f"/restate/invocation/{run}/attach")).json()
 
 
 async def _move_deployment(port: int, service_port: int) -> None:
@@ -119,9 +137,9 @@ async def _move_deployment(port: int, service_port: int) -> None:
 
 
 async def _invocations(port: int) -> dict[str, dict[str, Any]]:
-    """Returns invocations by target; of several with one target, one that hasn't completed."""
+    """Returns an invocation for each target, preferring unfinished ones, and then reruns."""
     response = await request(port, "GET", "/perdure/invocations?limit=100")
     assert response.status == 200, response
     rows = response.json()["invocations"]
-    rows.sort(key=lambda row: row["status"] != "completed")
+    rows.sort(key=lambda row: (row["status"] != "completed", not row.get("rerun_as")))
     return {row["target"]: row for row in rows}

@@ -4,7 +4,8 @@
 directory of a node that was killed with invocations in every state; ``sets``: its snapshots;
 ``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
 one of a cluster; ``cluster-chain``: the continuous backup of three nodes with the same invocations
-(from release 0.10.0 on). The test passes five minutes later, when the longest timer is due.
+(from release 0.10.0 on). From release 0.11.0 on, some invocations have continued from a failure.
+The test passes five minutes later, when the longest timer is due.
 """
 
 import asyncio
@@ -57,7 +58,7 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     ingress, admin = server.ingress_port, server.admin_port
     await wait_listening(services, services.port)
     await server.register(services.port)
-    for service in ("Stock", "Order", "Bank"):
+    for service in ("Stock", "Order", "Bank", "Claim"):
         body = b'{"idempotency_retention": "%b", "journal_retention": "%b"}' % (
             RETENTION.encode(),
             RETENTION.encode(),
@@ -81,6 +82,32 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     await post_json(ingress, "/Stock/milk/add/send", 1)  # pending: behind the key
     await post_json(ingress, f"/Stock/tea/add/send?delay={RETENTION}", 1)  # scheduled
     await _wait(admin, "Bank/audit", "paused")
+    await _fail_and_continue(server, services)
+
+
+async def _fail_and_continue(server: ServerProcess, services: UpgradeServices) -> None:
+    """Continues two invocations: one then sleeps, and the other fails again along with its call."""
+    ids = []
+    for path, argument in (("/Claim/file/send", 90), ("/Claim/appeal/send", 300)):
+        ids.append((await post_json(server.ingress_port, path, argument)).json()["invocationId"])
+        await request(server.ingress_port, "GET", f"/restate/invocation/{ids[-1]}/attach")
+    heard = services.steps_file.parent / "heard"
+    heard.touch()
+    failing, sleeping = await continue_from_failure(server.admin_port, ids)
+    await request(server.ingress_port, "GET", f"/restate/invocation/{failing}/attach")
+    await until(
+        lambda: request(server.admin_port, "GET", f"/perdure/invocations/{sleeping}"),
+        lambda response: response.json()["status"] == "suspended",
+    )
+    heard.unlink()
+
+
+async def continue_from_failure(admin_port: int, ids: list[str]) -> list[str]:
+    """Continues failed invocations, and returns the IDs under which they run."""
+    path = "/internal/invocations_batch_operations/continue"
+    report = (await post_json(admin_port, path, {"invocation_ids": ids})).json()
+    runs = {each["old_invocation_id"]: each["new_invocation_id"] for each in report["succeeded"]}
+    return [runs[id] for id in ids]
 
 
 async def _wait(port: int, target: str, status: str) -> None:

@@ -16,6 +16,7 @@ _STEPS_FILE = Path(os.environ.get("STEPS_FILE", "steps.log"))
 stock = restate.VirtualObject("Stock")
 order = restate.Workflow("Order")
 bank = restate.Service("Bank")
+claim = restate.Service("Claim")
 
 
 def _note(step: str) -> str:
@@ -76,5 +77,36 @@ async def audit(context: restate.Context, year: int) -> str:
     return f"audited {year}"
 
 
+def _note_if_allowed(step: str) -> str:
+    """Fails with a terminal error until a file with the step's name exists beside the steps."""
+    if not (_STEPS_FILE.parent / step).exists():
+        raise restate.TerminalError(f"not {step}")
+    return _note(step)
+
+
+@claim.handler()
+async def file(context: restate.Context, _amount: int) -> str:
+    """Fails if its call does."""
+    filed = await context.run_typed("filed", lambda: _note("filed"))
+    return f"{filed}, {await context.service_call(review, arg=None)}"
+
+
+@claim.handler()
+async def review(context: restate.Context) -> str:
+    """Fails in its second step, until the file ``approved`` exists."""
+    read = await context.run_typed("read", lambda: _note("read"))
+    approved = await context.run_typed("approved", lambda: _note_if_allowed("approved"))
+    return f"{read}, {approved}"
+
+
+@claim.handler()
+async def appeal(context: restate.Context, seconds: int) -> str:
+    """Fails in its first step until the file ``heard`` exists, and then sleeps."""
+    heard = await context.run_typed("heard", lambda: _note_if_allowed("heard"))
+    await context.sleep(timedelta(seconds=seconds))
+    decided = await context.run_typed("decided", lambda: _note("decided"))
+    return f"{heard}, {decided}"
+
+
 if __name__ == "__main__":
-    serve([stock, order, bank])
+    serve([stock, order, bank, claim])
