@@ -105,7 +105,10 @@ def _show(document: Document, awaited: list[Document]) -> None:
         fields["awaiting"] = awaited_text(cast(Document, fields["awaiting"]), completions)
     facts = [_fact(name, value) for name, value in fields.items() if name not in hidden]
     problems = [*_saga_facts(document), *_argument_facts(document)]
-    emit_facts([("why", why.get("sentence")), *describe_cause(why), *problems, *facts])
+    advice = describe_cause(why)
+    if recovery := _suggest_recovery(document):
+        advice.append(("then" if advice else "next", recovery))
+    emit_facts([("why", why.get("sentence")), *advice, *problems, *facts])
     if journal:
         click.echo()
         emit_table(
@@ -125,9 +128,20 @@ def _show(document: Document, awaited: list[Document]) -> None:
             },
         )
     show_attempts(document)
-    if len(journal) > _SCREEN_LINES and (cause := describe_cause(why)):
+    if len(journal) > _SCREEN_LINES and advice:
         click.echo()
-        emit_facts(cause)  # repeated, because the summary has scrolled off the screen
+        emit_facts(advice)  # repeated, because the summary has scrolled off the screen
+
+
+def _suggest_recovery(document: Document) -> str | None:
+    """Returns the next command for a failed invocation: continue it, rather than start over."""
+    if status_word(document) != "failed":
+        return None
+    if rerun := document.get("rerun_as"):
+        return f"perdure invocations describe {rerun}"
+    # A retry by id proceeds even if a caller has handled the failure, so show its warnings first.
+    preview = " --dry-run" if "invoked_by_id" in document else ""
+    return f"perdure invocations retry --from-failure{preview} {document['id']}"
 
 
 def _saga_facts(document: Document) -> list[tuple[str, object]]:

@@ -1,5 +1,6 @@
 """``perdure invocations retry`` after an outage, against a real engine."""
 
+import re
 import shlex
 from collections.abc import Callable, Iterator
 
@@ -7,7 +8,7 @@ import pytest
 from tests.cli.terminal import Done, Terminal
 from tests.support.polling import wait_for
 
-from perdure import App, Service, SyncClient, TerminalError, current_step, step
+from perdure import App, Service, SyncClient, TerminalError, current_step, signal, step
 from perdure.embed.engine import Embedded
 
 pytestmark = pytest.mark.slow
@@ -62,6 +63,11 @@ async def ignore_failed_receipt() -> None:
         await send_receipt()
 
 
+@billing.handler
+async def await_payment() -> None:
+    await signal("paid", bool)
+
+
 class Operator:
     """Runs commands against an engine whose mail server can fail."""
 
@@ -71,6 +77,16 @@ class Operator:
     def retry(self, *words: str, answer: str = "") -> Done:
         words = ("invocations", "retry", *words, "--admin-url", self.admin_url)
         return self.terminal.type(*words, answer=answer)
+
+    def describe(self, id: str, *words: str) -> Done:
+        words = ("invocations", "describe", id, *words, "--admin-url", self.admin_url)
+        return self.terminal.type(*words)
+
+    def take_next_step(self, id: str) -> Done:
+        """Runs the last command that ``describe`` suggests."""
+        shown = self.describe(id).out
+        *_, command = re.findall(r"^(?:next|then) +perdure (.*)$", shown, re.MULTILINE)
+        return self.terminal.type(*shlex.split(command), "--admin-url", self.admin_url)
 
     def follow_advice(self, done: Done) -> Done:
         """Runs the last command that ``done`` suggested."""
@@ -110,6 +126,33 @@ def test_continuing_keeps_the_charge_and_the_key_of_the_failed_step(operator: Op
     assert mail_keys == [mail_keys[0]] * 2
     again = operator.retry("--from-failure", "--since", "1h", "--yes", "--json").json
     assert (again["succeeded"], again["callees"]) == ([], 0)
+
+
+def test_next_step_of_describe_continues_a_failure_and_then_follows_it(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice)
+    assert "--from-failure" not in operator.describe(id, "--json").out
+    assert "perdure invocations inspect" in operator.describe(id).out  # the call that failed
+    assert "1 of 1 continued" in operator.take_next_step(id).err
+    assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
+    rerun = operator.take_next_step(id).out
+    assert re.search(r"^status +succeeded$", rerun, re.MULTILINE) and "\nnext " not in rerun
+
+
+def test_next_step_of_describe_only_previews_a_call(operator: Operator) -> None:
+    operator.run_during_outage(ignore_failed_receipt)
+    (call,) = operator.client.list(handler=send_receipt)
+    assert "its caller received the failure" in operator.take_next_step(call.id).err
+    operator.wait_until_idle()
+    assert len(mail_keys) == 1
+
+
+def test_describe_suggests_no_retry_of_a_cancelled_invocation(operator: Operator) -> None:
+    waiting = operator.client.send(await_payment)
+    wait_for(lambda: waiting.describe().reason, lambda text: "paid" in text)
+    waiting.cancel()
+    operator.wait_until_idle()
+    shown = operator.describe(waiting.id).out
+    assert "cancelled" in shown and "invocations retry" not in shown
 
 
 def test_preview_counts_the_calls_and_starts_nothing(operator: Operator) -> None:
