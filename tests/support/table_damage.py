@@ -18,3 +18,21 @@ def damage_branch_pages(file: Path) -> None:
     for at in branches:
         struct.pack_into("=H", content, at + 2, _END_OF_FIRST_KEY)
     file.write_bytes(content)
+
+
+def damage_header(file: Path) -> None:
+    """Erases the meta pages, so that LMDB refuses to open the file."""
+    with file.open("r+b") as opened:
+        opened.write(bytes(2 * mmap.PAGESIZE))
+
+
+def damage_large_values(file: Path) -> None:
+    """Flips a bit in each page that is nearly full of data. The file still opens."""
+    content = bytearray(file.read_bytes())
+    size = mmap.PAGESIZE
+    pages = range(2 * size, len(content), size)
+    full = [at for at in pages if content.count(0, at, at + size) < size // 10]
+    assert full
+    for at in full:
+        content[at + size * 3 // 4] ^= 4
+    file.write_bytes(content)

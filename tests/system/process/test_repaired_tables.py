@@ -1,0 +1,90 @@
+"""A node repairs its damaged table file, however it finds the damage, and then serves calls."""
+
+import asyncio
+import random
+import signal
+from pathlib import Path
+
+import pytest
+from tests.support.polling import until
+from tests.support.table_damage import damage_branch_pages, damage_header, damage_large_values
+from tests.system.process.calls import request
+from tests.system.process.cluster import ClusterNode, ClusterServers
+from tests.system.process.counters import SECONDS, Counters, run_on, succeed, under_load
+
+pytestmark = pytest.mark.long
+
+_TABLES = "partitions/0/data.mdb"
+_KEY = {"idempotency-key": "timed"}  # retains the result
+
+
+async def _fill_tables(node: ClusterNode) -> None:
+    """Stores incompressible rows that nothing but a verification reads."""
+    dice = random.Random(0)
+    for key in range(60):
+        headers = {"x-padding": dice.randbytes(500).hex()}
+        path = f"/Counter/later-{key}/add/send?delay=1d"
+        assert (await request(node.ingress_port, "POST", path, headers=headers)).status == 202
+
+
+async def _find_leader(node: ClusterNode) -> str | None:
+    return (await request(node.admin_port, "GET", "/perdure/partitions/0")).json().get("leader")
+
+
+async def _find_at_startup(node: ClusterNode) -> None:
+    damage_header(node.data / _TABLES)
+    node.start()
+
+
+async def _find_after_crash(node: ClusterNode) -> None:
+    damage_branch_pages(node.data / _TABLES)
+    node.start()
+    assert await asyncio.to_thread(node.wait_exit) == -signal.SIGABRT
+    node.start()
+
+
+async def _find_while_following(node: ClusterNode) -> None:
+    damage_large_values(node.data / _TABLES)
+    node.start()
+    await node.wait_healthy(SECONDS)
+    await run_on(node, "log verify")
+    await node.wait_logged("partition.halted", SECONDS)
+
+
+async def _check_leads(node: ClusterNode, ledger: Counters) -> None:
+    """Makes a node the leader. It must run calls, including one that waits for a timer."""
+    lead = f"partitions lead 0 --to {node.node_name}"
+    await until(lambda: run_on(node, lead), lambda done: done[0] == 0, timeout=SECONDS)
+    await ledger.wait_progress()
+    sent = await request(
+        node.ingress_port, "POST", "/Counter/timed/add/send?delay=1s", headers=_KEY
+    )
+    output = f"/restate/invocation/{sent.json()['invocationId']}/output"
+    await until(
+        lambda: request(node.ingress_port, "GET", output),
+        lambda response: response.status == 200,
+        timeout=SECONDS,
+    )
+    assert await _find_leader(node) == node.node_name
+
+
+@pytest.mark.parametrize("find", [_find_at_startup, _find_after_crash, _find_while_following])
+def test_repaired_follower_runs_calls_as_leader(tmp_path: Path, find) -> None:
+    cluster = ClusterServers(tmp_path, {"PERDURE_WORKER__PARTITION_COUNT": "1"})
+    cluster.partition_count = 1
+    first, *others = cluster.nodes
+
+    async def play() -> None:
+        async with under_load(tmp_path, cluster, first) as ledger:
+            await _fill_tables(first)
+            leader = await until(lambda: _find_leader(first), timeout=SECONDS)
+            follower = next(node for node in others if node.node_name != leader)
+            await succeed(first, "cluster wait")
+            await asyncio.to_thread(follower.terminate)
+            await find(follower)
+            await follower.wait_healthy(SECONDS)
+            await succeed(first, "cluster wait")
+            assert (follower.data / f"{_TABLES}.damaged").exists()
+            await _check_leads(follower, ledger)
+
+    asyncio.run(play())
