@@ -20,6 +20,7 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.result_chunk import Deliver, ResultChunk, ResultFormat
 from perdure.admin.sql.result_encoding import Encoder, encoder_for
 from perdure.admin.sql.schema import TABLES
+from perdure.admin.sql.statement_depth import check_depth
 from perdure.core.errors import PerdureError, QueryRefused, QueryTooLarge
 from perdure.core.limits import (
     QUERY_BATCH_ROWS,
@@ -92,13 +93,16 @@ def plan(
     sees only rows that at least one grant covers.
 
     Raises:
-        QueryRefused: The statement is invalid or isn't read-only.
+        QueryRefused: The statement is invalid, too deep or not read-only.
         RightMissing: The statement reads a table that is unavailable to restricted callers.
     """
+    check_depth(statement)  # Rewriting a long chain of JSON operators would take too long.
+    text = json_operators.rewrite(statement)
+    if text != statement:
+        check_depth(text)
     tables = {name: Table(name, partition_count, has_payloads=has_payloads) for name in TABLES}
     context = _session(tables, memory_bytes_max)
     try:
-        text = json_operators.rewrite(statement)
         frame, table_scans = _optimize(context, text, tables)
         if empty := {scan.table for scan in table_scans if scan.is_contradictory}:
             empty -= {scan.table for scan in table_scans if not scan.is_contradictory}
