@@ -251,7 +251,10 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         hint = hints.get(each.name, Any)
         if each.default is None and hint is not Any and (hint is not bytes or len(found) > 1):
             hints[each.name] = Optional[hint]  # noqa: UP045  # a default of None implies Optional
-            annotated[each.name] = Optional[annotated[each.name]]  # noqa: UP045
+            # Some releases of Python 3.11 and 3.12 can't make a union with unhashable metadata.
+            # The codec for ``hint`` then handles None on its own.
+            with suppress(TypeError):
+                annotated[each.name] = Optional[annotated[each.name]]  # noqa: UP045
 
     def find_codec(name: str, use: Use) -> Codec:
         return discriminating_codec(hints.get(name, signature.empty), annotated.get(name), use)

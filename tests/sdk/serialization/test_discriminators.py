@@ -124,3 +124,24 @@ def test_state_uses_the_tag_and_reads_untagged_values() -> None:
     for codec in (DiscriminatingWallet.payments.codec, DiscriminatingWallet.unwrapped.codec):
         assert codec.record([CARD]) == (codec.write([CARD]), [CARD])
         assert codec.decode(b'[{"iban": "DE1"}]') == [Transfer(iban="DE1")]
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "payload"),
+    [
+        (Annotated[str | None, {"doc": "free text"}], "a", b'"a"'),
+        (Annotated[str, ["free text"]], "a", b'"a"'),
+        (Annotated[Payment, {"doc": "how to pay"}], CARD, CARD_JSON),
+        (Payment, CARD, CARD_JSON),
+    ],
+)
+def test_default_of_none_is_accepted_with_any_metadata(hint: Any, value: Any, payload: bytes):
+    """``Optional`` hashes the metadata on some releases of Python, such as 3.11.7."""
+
+    def take(item: str, extra: hint = None) -> None: ...
+
+    signature = read_signature(take)
+    assert signature.decode(b'{"item": "tea", "extra": %b}' % payload)["extra"] == value
+    assert signature.decode(b'{"item": "tea", "extra": null}')["extra"] is None
+    for each in value, None:
+        assert signature.decode(signature.encode(("tea", each), {})).get("extra") == each
