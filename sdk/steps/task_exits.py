@@ -87,7 +87,7 @@ class _ScopedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
     leave it unawaited if the task were cancelled before it started.
     """
 
-    __slots__ = ("_scope", "_work")
+    __slots__ = ("__weakref__", "_scope", "_work")
 
     def __init__(self, work: Coroutine[Any, Any, Any], scope: ExitScope) -> None:
         self._work = work

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import signal
 import sys
+import weakref
 from functools import partial
 
 import anyio
@@ -365,5 +366,14 @@ def test_tasks_of_a_step_behave_as_usual(run):
         assert [*map(type, results)] == [asyncio.CancelledError, TerminalError, int]
         with pytest.raises(TypeError, match="a coroutine was expected"):
             await asyncio.create_task(forever)
+
+    run(run_async(work()))
+
+
+def test_coroutine_of_a_task_can_be_weakly_referenced(run):
+    async def work() -> None:
+        task = asyncio.create_task(asyncio.sleep(0))
+        assert weakref.ref(task.get_coro())() is task.get_coro()
+        await task
 
     run(run_async(work()))
