@@ -40,8 +40,8 @@ LABEL_NAME_CHARACTERS_MAX = 63
 LABEL_VALUE_BYTES_MAX = 256
 
 # --- Process ------------------------------------------------------------------------------------
-# The arguments for gc.set_threshold. With Python's default of 700, garbage collection uses 10% of
-# the CPU time and finds nothing.
+# The server's arguments for gc.set_threshold. With Python's default of 700, garbage collection uses
+# 10% of its CPU time and finds nothing. Workers don't use them, because programs do create cycles.
 GC_THRESHOLDS = (20_000, 20, 50)
 
 # --- Write-ahead log ----------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
-from perdure.core.limits import GC_THRESHOLDS, REPEATED_SIGNAL_MS, STEP_GRACE_MS
+from perdure.core.limits import REPEATED_SIGNAL_MS, STEP_GRACE_MS
 from perdure.core.output_queue import queue_stderr
 from perdure.core.processes import hash_seed
 from perdure.core.processes.child_process import arm_lifeline, reset_signals_in_forks
@@ -402,7 +402,7 @@ async def _serve(options: argparse.Namespace) -> None:
     endpoint = Endpoint(app)
     port = await endpoint.listen(options.host, options.port)
     _announce(options, port, sorted(app.services))
-    _tune_garbage_collection()
+    _freeze_program()
     await stopped.wait()
     await endpoint.aclose(options.grace)
 
@@ -451,7 +451,7 @@ async def _serve_connected(options: argparse.Namespace, link: SupervisorLink | N
         connector.on_disconnected = partial(link.report, Report.DISCONNECTED)
         endpoint.routes[FREEZE_LIMIT_PATH] = partial(_limit_freezes, link)
         endpoint.routes[ISOLATE_PATH] = children.on_request
-    _tune_garbage_collection()
+    _freeze_program()
     connecting = asyncio.create_task(connector.run())
     ends: list[Awaitable[object]] = [stopped.wait()]
     if link is not None:
@@ -492,7 +492,7 @@ async def _serve_connections(options: argparse.Namespace, link: SupervisorLink) 
 
     link.on_connection = adopt
     endpoint.server.on_lost = link.report_closed_connection
-    _tune_garbage_collection()
+    _freeze_program()
     link.report(Report.READY, " ".join(sorted(app.services)))
     await _race(stopped.wait(), link.draining.wait())
     link.receive()
@@ -542,10 +542,13 @@ async def _race(*awaitables: Awaitable[object]) -> None:
         task.result()
 
 
-def _tune_garbage_collection() -> None:
-    """Excludes the loaded program from garbage collection, and makes collections less frequent."""
+def _freeze_program() -> None:
+    """Excludes the loaded program from garbage collection.
+
+    The thresholds are left as Python or the program has set them. They count objects, not bytes, so
+    higher ones would let large reference cycles, such as httpx's responses, pile up.
+    """
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
 
 
 def _watch_signals() -> asyncio.Event:
