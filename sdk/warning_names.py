@@ -24,6 +24,7 @@ WarningName = Literal[
     "flask-context",
     "generator-step",
     "global-update",
+    "idempotency-header",
     "ignored-init",
     "ignored-step-options",
     "incomplete-saga",

@@ -17,6 +17,7 @@ from perdure.embed.testing.errors import Stuck
 from perdure.embed.testing.step_requests import find_calling_step
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.loop_pools import check_outside_handler
+from perdure.sdk.client.responses import RetriedResponse
 from perdure.sdk.errors import Unreachable
 from perdure.sdk.steps.django_tests import refuse
 from perdure.sdk.steps.step_attempt import StepAttempt
@@ -129,16 +130,20 @@ class FixtureClient(Client):
         self, send: Callable[[], _Request], step: StepAttempt | None, may_repeat: bool
     ) -> WholeResponse:
         """Sends a step's request. Like a real client, it retries if the engine crashes."""
-        engine = self._driver._engine
+        engine, has_crashed = self._driver._engine, False
         while engine.is_open:
             await engine.wait_up()
             ingress = engine.ingress
             try:
-                return await engine.step_requests.serve(send, step)
+                response = await engine.step_requests.serve(send, step)
             except Unreachable:
                 has_crashed = not engine.is_up or engine.ingress is not ingress
                 if not (has_crashed and may_repeat):
                     raise
+            else:
+                if has_crashed:
+                    return RetriedResponse(response.status, response.headers, response.body)
+                return response
         raise Unreachable("the test's engine has stopped")
 
     async def _pause(self, seconds: float) -> None:

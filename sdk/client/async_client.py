@@ -21,12 +21,13 @@ from perdure.sdk.api.labels import LabelValues
 from perdure.sdk.api.server_options import add_option_headers, check_unique_header
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.client.client_call import ClientCall as ClientCall
-from perdure.sdk.client.idempotency_keys import trim_key
+from perdure.sdk.client.idempotency_keys import find_key, trim_key
 from perdure.sdk.client.responses import warn_if_joined_sender
 from perdure.sdk.client.started import ENCODED, Listed
 from perdure.sdk.client.started import Started as Started
 from perdure.sdk.client.transport import Transport
 from perdure.sdk.errors import TerminalError
+from perdure.sdk.mistakes import warn_of_mistake
 from perdure.sdk.options import Duration
 from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.serialization.codec_interface import Codec
@@ -48,6 +49,10 @@ A = TypeVar("A")
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
 _ENTROPY = SystemEntropy()
+_KEY_IN_HEADERS = (
+    "a client's headers= include an idempotency key, which doesn't reliably prevent a call from "
+    "running twice. Remove the header, and pass idempotency_key= to deduplicate the call"
+)
 
 
 class Client:
@@ -164,7 +169,7 @@ class Client:
             idempotency_key: Calls with the same key share one invocation and its result. Defaults
                 to a new random key for each call, which only protects the client's own retries.
             headers: Headers for the handler, which reads them with ``invocation()``. Empty by
-                default.
+                default. Don't pass an idempotency key here.
             delay: How long to wait before starting, or a timezone-aware ``datetime`` to start at.
                 Only ``send`` supports it. By default, the invocation starts immediately.
             scope: The scope of the call, such as a tenant, for concurrency and rate limits.
@@ -179,6 +184,8 @@ class Client:
                 that host. By default, any worker can be used.
         """
         found = dict(headers or {})
+        if found and find_key(found) is not None:
+            warn_of_mistake("idempotency-header", _KEY_IN_HEADERS)
         if labels or deadline is not None or unique is not None:
             given = {
                 name: value for name, value in (labels or {}).items() if value not in (None, "")
@@ -223,7 +230,8 @@ class Client:
             kwargs: The handler's keyword arguments.
 
         Returns:
-            A ``Started``, which you can use to await, signal or cancel the invocation.
+            A ``Started``, which you can use to await, signal or cancel the invocation. Its
+            ``is_new`` is False if the key was already in use, so that the arguments were discarded.
         """
         return await self.using().send(handler, *args, **kwargs)
 

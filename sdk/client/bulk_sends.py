@@ -13,6 +13,7 @@ from perdure.proto.automatic_keys import make_key
 from perdure.proto.bulk_sends import JSON, VERB, Input
 from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.calls import target_of
+from perdure.sdk.client.receipts import Receipt
 from perdure.sdk.client.responses import RetriedResponse
 from perdure.sdk.errors import SendsRefused, TerminalError, Unreachable
 from perdure.sdk.mistakes import log_warning
@@ -190,6 +191,8 @@ class BulkSend:
         self._is_retry = False  # the current request repeats inputs whose outcome is unknown
         # The invocation ID of each input so far, or None if it isn't known to have been accepted.
         self.ids: list[str | None] = []
+        # The receipt for each accepted input, by index.
+        self.receipts: dict[int, Receipt] = {}
         # The error for each rejected input, by index.
         self.errors: dict[int, TerminalError] = {}
 
@@ -283,17 +286,19 @@ class BulkSend:
             return {}
         for index, reply in zip(batch, _DECODER.decode(response.body), strict=True):
             if reply.invocation_id is not None:
-                self._accept(index, reply, response)
+                self._accept(index, batch[index], reply, response)
             elif reply.code == _UNAVAILABLE:
                 unavailable[index] = reply.message
             else:
                 self.errors[index] = TerminalError(reply.message, code=reply.code)
         return unavailable
 
-    def _accept(self, index: int, reply: _Reply, response: WholeResponse) -> None:
+    def _accept(self, index: int, input: Input, reply: _Reply, response: WholeResponse) -> None:
         self.ids[index] = reply.invocation_id
+        is_retry = self._is_retry or isinstance(response, RetriedResponse)
+        self.receipts[index] = Receipt(self._handler, self._call._headers, input.idempotency_key)
+        self.receipts[index].record(reply.status, is_retry=is_retry)
         if self._skipped is not None:
-            is_retry = self._is_retry or isinstance(response, RetriedResponse)
             self._skipped.count(reply.status, is_retry=is_retry)
 
     async def _send_singly(
@@ -318,7 +323,7 @@ class BulkSend:
             except TerminalError as error:
                 self.errors[index] = error
                 continue
-            self._accept(index, msgspec.json.decode(response.body, type=_Reply), response)
+            self._accept(index, input, msgspec.json.decode(response.body, type=_Reply), response)
             if cause is not None and not self._has_warned:
                 self._has_warned = True
                 _log.warning(

@@ -10,8 +10,6 @@ from functools import lru_cache, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, cast
 from urllib.parse import quote
 
-import msgspec
-
 from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UPGRADE
 from perdure.core.labels import APPLIED_HEADER
 from perdure.sdk.api.batch_inputs import check_input
@@ -20,6 +18,7 @@ from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.handlers import BoundHandler, Handler
 from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.server_options import OPTION_HEADERS, warn_of_call_options
+from perdure.sdk.client.receipts import Receipt
 from perdure.sdk.client.started import Started
 from perdure.sdk.detectors.workflow_keys import warn_of_empty_key
 from perdure.sdk.errors import TerminalError
@@ -91,8 +90,8 @@ class ClientCall:
                 "on what `send` returns"
             )
         with awaiting_invocation():
-            codec, content = await self._request(handler, args, kwargs, is_send=False)
-        payloads = self._client.payloads
+            codec, response = await self._request(handler, args, kwargs, is_send=False)
+        content, payloads = response.body, self._client.payloads
         if payloads.codec is not None:
             payloads = payloads_of(handler_of(handler), payloads)
         found: R = codec.decode(payloads.decode(content) if content else content)
@@ -103,9 +102,10 @@ class ClientCall:
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> Started[R]:
         """Starts a handler without waiting for its result. See ``Client.send``."""
-        codec, content = await self._request(handler, args, kwargs, is_send=True)
-        started: Started[R] = Started(msgspec.json.decode(content)["invocationId"])
-        started.__dict__["origin"] = self._client, codec
+        codec, response = await self._request(handler, args, kwargs, is_send=True)
+        receipt = Receipt(handler_of(handler), self._headers, self._idempotency_key)
+        started: Started[R] = Started(receipt.read(response))
+        started.__dict__.update(origin=(self._client, codec), receipt=receipt)
         return started
 
     @captures_context
@@ -127,8 +127,8 @@ class ClientCall:
         await bulk.run(list_sends(handler, inputs, self._idempotency_key, key))
         origin = self._client, handler_of(handler).signature.result
         handles: list[Started[R]] = [Started(id) for id in bulk.check()]
-        for started in handles:
-            started.__dict__["origin"] = origin
+        for index, started in enumerate(handles):
+            started.__dict__.update(origin=origin, receipt=bulk.receipts[index])
         return handles
 
     def _with_context(self) -> Self:
@@ -141,7 +141,7 @@ class ClientCall:
 
     async def _request(
         self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool
-    ) -> tuple[Codec, bytes]:
+    ) -> tuple[Codec, WholeResponse]:
         handler, key = target_of(target)
         if not key and handler.kind == "WORKFLOW":
             warn_of_empty_key(handler.service_name)
@@ -153,7 +153,7 @@ class ClientCall:
             headers["idempotency-key"] = idempotency_key
         verb = "send" if is_send else "call"
         response = await self._post(handler, key, verb, body, headers, idempotency_key)
-        return handler.signature.result, response.body
+        return handler.signature.result, response
 
     def _encode(self, handler: Handler[..., Any], body: bytes) -> tuple[bytes, dict[str, str]]:
         """Returns the request body and its headers for a call's serialized arguments.

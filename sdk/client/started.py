@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.steps import Step
     from perdure.sdk.client.async_client import Client
     from perdure.sdk.client.inspection import Inspection
+    from perdure.sdk.client.receipts import Receipt
     from perdure.sdk.client.recorded_steps import RecordedStep
 
 R = TypeVar("R")
@@ -376,6 +377,18 @@ class Started(msgspec.Struct, Handle[R], frozen=True, dict=True):
     """
 
     id: str
+
+    @property
+    def is_new(self) -> bool | None:
+        """Whether the send that returned this handle started the invocation.
+
+        It is False if the workflow key or idempotency key was already in use, in which case the
+        send's arguments were discarded. It is None if the client can't tell: if its own retry found
+        the invocation, before a Django transaction commits, with an outbox, for a unique, debounced
+        or batched call, and for a handle that doesn't come from a send.
+        """
+        receipt: Receipt | None = self.__dict__.get("receipt")
+        return None if receipt is None else receipt.is_new
 
     async def status(self) -> Status:
         """Returns the invocation's current progress, without waiting for the result."""

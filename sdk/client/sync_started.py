@@ -128,6 +128,12 @@ class SyncStarted(msgspec.Struct, SyncHandle[R], frozen=True, dict=True):
 
     id: str
 
+    @property
+    def is_new(self) -> bool | None:
+        """Whether the send started the invocation, or None if unknown. See ``Started.is_new``."""
+        started: Started[R] | None = self.__dict__.get("started")
+        return None if started is None else started.is_new
+
     def status(self) -> Status:
         """Returns the invocation's current progress, without waiting for the result."""
         return self._do(self._started._read_status())

@@ -2,11 +2,13 @@
 
 import asyncio
 import threading
+from copy import copy
 from types import SimpleNamespace
 
 import pytest
 
 from perdure import Retry, Service, TerminalError, Unreachable, signal, step
+from perdure.embed.testing.step_requests import StepRequests
 from perdure.sdk.steps.current_step import executing
 from perdure.testing import Durable, Stuck
 
@@ -135,6 +137,26 @@ def test_async_step_sends_signals_and_calls(durable_async):
 def test_call_from_a_step_survives_crashes(durable):
     application.client = durable.client
     assert {run.result for run in durable.crashes(run_step, "call_nap")} == {5}
+
+
+@step
+def send_nap() -> bool | None:
+    return application.client.using(idempotency_key="a").send(nap, 5).is_new
+
+
+def test_send_that_is_retried_after_a_crash_is_not_reported_as_discarded(durable, monkeypatch):
+    serve = StepRequests.serve
+
+    async def lose_response(self, send, step):
+        monkeypatch.undo()
+        await serve(self, send, step)
+        engine = durable._engine
+        monkeypatch.setattr(engine, "ingress", copy(engine.ingress))  # as after a restart
+        raise Unreachable("the engine has crashed")
+
+    application.client = durable.client
+    monkeypatch.setattr(StepRequests, "serve", lose_response)
+    assert durable.run(run_step, "send_nap").result is None
 
 
 def test_blocking_the_engines_loop_is_explained(durable):

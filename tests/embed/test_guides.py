@@ -302,6 +302,9 @@ async def test_clients_call_and_deduplicate(open_guide: Open) -> None:
             await guide.run("client.invocation(", order_id=guide.order.id)
             assert guide.receipt == "7 left"
         assert (await guide.order.status()).stage == "completed"
+        for is_new in True, False:
+            await guide.run("order.is_new")
+            assert guide.order.is_new is is_new
 
 
 def test_a_tenant_in_the_key_keeps_results_apart(open_guide: Open, durable) -> None:

@@ -1,8 +1,9 @@
-"""Spaces around an idempotency key, which HTTP removes from a header but a journal stores."""
+"""Idempotency keys that have spaces around them, or are passed as a header."""
 
 import pytest
 
 from perdure import Embedded, Service, SyncClient, TerminalError
+from perdure.sdk import mistakes
 
 orders = Service("PaddedOrders", elsewhere=True)
 
@@ -39,3 +40,21 @@ def test_call_from_a_handler_is_found_by_its_exact_key(client):
     client.using(idempotency_key="a").call(confirm, "client")
     assert client.call(forward, " a ") == "handler"
     assert client.lookup(confirm, idempotency_key=" a ").result() == "handler"
+
+
+@pytest.mark.parametrize("name", ["idempotency-key", "Idempotency-Key"])
+def test_key_in_the_headers_gets_one_warning(client, name, caplog, monkeypatch):
+    monkeypatch.setattr(mistakes, "reported", set())
+    client.using(idempotency_key="a", headers={"accept-language": "en"}).call(confirm, "a")
+    assert not caplog.records
+    for key in "secret 1", "secret 2":
+        assert client.using(headers={name: key}).call(confirm, key) == key
+    [message] = caplog.messages
+    assert "idempotency_key=" in message and "secret" not in message
+
+
+@pytest.mark.filterwarnings("ignore:perdure.idempotency-header")
+def test_forwarded_headers_do_not_merge_calls(client, caplog):
+    calls = client.using(headers={"idempotency-key": "checkout 17"})
+    assert [calls.call(confirm, "tea"), calls.call(confirm, "milk")] == ["tea", "milk"]
+    assert not caplog.records

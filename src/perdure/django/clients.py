@@ -28,6 +28,7 @@ from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.bulk_sends import SkippedInputs, list_sends, make_refusal
 from perdure.sdk.client.client_call import ClientCall, captures_context
 from perdure.sdk.client.deferred_sends import Accepted, find_due_time, record_send
+from perdure.sdk.client.receipts import Receipt
 from perdure.sdk.client.started import Handle, Started, Status
 from perdure.sdk.client.sync_client import (
     InlineRunner,
@@ -41,6 +42,7 @@ from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.steps.once.django import check_message
+from perdure.web.buffered_response import WholeResponse
 
 T = TypeVar("T")
 
@@ -254,12 +256,19 @@ class _Call(ClientCall):
         message = make_send(handler, *request, self._scope, due_at)
         arguments = ((), {}) if is_remote(backend) else deepcopy((args, kwargs))
         delivery = Delivery(backend, message, arguments)
-        if self._skipped is not None:
-            self._skipped.defer()
-            delivery.on_response = self._skipped.count_deferred
+        receipt, skipped = Receipt(declared, self._headers, self._idempotency_key), self._skipped
+        if skipped is not None:
+            skipped.defer()
+
+        def on_response(response: WholeResponse) -> None:
+            receipt.read(response)
+            if skipped is not None:
+                skipped.count_deferred(response)
+
+        delivery.on_response = on_response
         await client._submit(delivery)
         started: Any = _Unidentified(delivery) if delivery.id is None else Started(delivery.id)
-        started.__dict__["origin"] = client, declared.signature.result
+        started.__dict__.update(origin=(client, declared.signature.result), receipt=receipt)
         return cast("Started[Any]", started)
 
     @captures_context
@@ -313,6 +322,8 @@ class _Unidentified(Handle[Any]):
     Reading ``id`` raises ``RuntimeError`` until the server has responded with the ID.
     """
 
+    is_new = None  # as for every call that may join another
+
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
 
@@ -332,6 +343,8 @@ class _Unidentified(Handle[Any]):
 
 
 class _SyncUnidentified(SyncHandle[Any]):
+    is_new = None
+
     @property
     def id(self) -> str:
         return self._started.id

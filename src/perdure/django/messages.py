@@ -23,10 +23,10 @@ from perdure.core.labels import APPLIED_HEADER
 from perdure.django.json_values import check_size
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.server_options import OPTION_HEADERS
-from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.deferred_sends import check_request
 from perdure.sdk.client.idempotency_keys import find_key
+from perdure.sdk.client.receipts import may_join
 from perdure.sdk.client.responses import OnResponse
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
@@ -90,7 +90,7 @@ def make_send(
     name = "/".join(part for part in (service, key, handler.name) if part is not None)
     check_request(name, key, headers, scope)
     check_size(body, f"the arguments of {name}")
-    if handler.options.unique or handler.options.gather or UNIQUE_HEADER in headers:
+    if may_join(handler, headers):
         # The call may join an existing invocation, so its ID can't be computed in advance.
         id, lane = None, _format_lane(key_partition_key(scope or key or service))
     else:

@@ -34,6 +34,7 @@ from perdure import (
 )
 from perdure.django import aclient, client, delivery
 from perdure.django.tasks_api import task_backends
+from perdure.sdk import mistakes
 from perdure.testing import Durable
 
 steps = Service("ClientSteps", elsewhere=True)
@@ -162,10 +163,36 @@ def test_id_before_the_commit_ignores_spaces_around_the_key(engine, key):
     assert started.result() == "a"
 
 
+@pytest.mark.filterwarnings("ignore:perdure.idempotency-header")
 def test_id_before_the_commit_allows_for_a_key_in_the_headers(engine):
     with transaction.atomic():
         started = client.using(headers={"Idempotency-Key": "order 1"}).send(echo, "a")
     assert started.result() == "a"
+
+
+@pytest.mark.parametrize("each", [client, aclient], ids=["client", "aclient"])
+def test_key_in_the_headers_gets_a_warning(each, caplog, monkeypatch):
+    monkeypatch.setattr(mistakes, "reported", set())
+    each.using(headers={"idempotency-key": "order 1"})
+    assert "idempotency_key=" in caplog.text
+
+
+def test_is_new_is_unknown_until_the_commit(engine):
+    with transaction.atomic():
+        handles = [client.send(Review("a").run), async_to_sync(aclient.send)(Review("a").run)]
+        handles += client.send_many(echo, ["a", "a"], key=str)
+        assert [each.is_new for each in handles] == [None] * 4
+    assert [each.is_new for each in handles] == [True, False, True, False]
+    assert client.send(Review("a").run).is_new is False
+
+
+def test_is_new_is_unknown_for_unique_calls(engine):
+    assert client.send(refresh).is_new is None
+    assert async_to_sync(aclient.send)(refresh).is_new is None
+
+
+def test_is_new_is_unknown_without_an_engine():
+    assert client.send(echo, "a").is_new is None
 
 
 def test_invalid_input_of_a_batch_is_refused_before_the_commit():
