@@ -63,6 +63,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         abandoned_steps: The names of steps that were abandoned but are still running.
         blocked_limits: The limits whose slots are all held by steps waiting for invocations.
         blocking_steps: The names of those steps.
+        now_ms: The time on the worker's clock, or None if the worker is older than 0.12.0.
     """
 
     running_steps: int = 0
@@ -76,6 +77,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     abandoned_steps: list[str] = []
     blocked_limits: list[str] = []
     blocking_steps: list[str] = []
+    now_ms: int | None = None
 
 
 decode_reservation = msgspec.json.Decoder(Reservation).decode

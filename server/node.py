@@ -151,6 +151,15 @@ class Node:
         clock, zone = self._host_process.clock, self.config.cluster.zone or ""
         programs, engine = components.programs, components.engine_process
         registry, client, snapshots = components.registry, components.client, components.snapshots
+        workers = WorkerWatch(
+            programs.processes,
+            programs.unresponsive,
+            registry,
+            client,
+            components.runtime.clock,
+            zone,
+        )
+        components.workers.on_connection = workers.on_connection
         return NodeComponents(
             config=self.config,
             supervisor=self._supervisor,
@@ -162,9 +171,7 @@ class Node:
             registry=registry,
             processes=programs.processes,
             crash_loops=lambda: programs.crash_loops(clock.now_ms()),
-            workers=WorkerWatch(
-                programs.processes, programs.unresponsive, registry, client, clock, zone
-            ),
+            workers=workers,
             unresponsive_processes=programs.unresponsive,
             worker_group=lambda: self.worker_group,
             sibling_sockets=self._host_process.sibling_sockets,

@@ -43,6 +43,7 @@ _WORKER_LABELS = {
     "crash loops": "crash_loop",
     "abandoned steps": "abandoned_steps",
     "blocked slots": "blocked_slots",
+    "worker clocks": "wrong_clock",
 }
 
 
@@ -235,6 +236,15 @@ def _blocked_slots(node: NodeComponents, _: RuntimeStatistics) -> Failing:
         f"that are waiting for other invocations ({list_names(status.blocking_steps)})"
         for worker, status in node.workers.statuses()
         if status.blocked_limits
+    }
+
+
+def _worker_clocks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    # Whole seconds let the reports of several nodes be merged.
+    return {
+        _worker_name(worker): f"it is about {format_duration(round(abs(ahead_ms), -3))} "
+        f"{'ahead of' if ahead_ms > 0 else 'behind'} the server's"
+        for worker, ahead_ms in node.workers.wrong_clocks()
     }
 
 
@@ -437,6 +447,13 @@ PARTS = {
         "worker {} may be deadlocked",
         "make those calls from the handler, which holds no slot while it waits. To break a "
         "deadlock now, cancel the invocations of those steps",
+        kind="worker",
+    ),
+    "worker clocks": Component(
+        _worker_clocks,
+        "the clock of worker {} is wrong",
+        "synchronize the clocks of the worker's and the server's machines, for example with NTP. "
+        "Until then, the sleeps and timeouts of its handlers end too early or too late",
         kind="worker",
     ),
     "long journals": Component(

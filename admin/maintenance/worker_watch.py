@@ -16,6 +16,7 @@ from functools import partial
 
 import msgspec
 
+from perdure.cluster.protocol.clock_comparison import CLOCK_ERROR_MS_MAX
 from perdure.core.clock import Clock
 from perdure.core.limits import KIB
 from perdure.node.registry.catalogue import locate
@@ -39,8 +40,21 @@ class StatusResponse(msgspec.Struct, frozen=True):
     workers on release 0.5.0.
     """
 
+    requested_at_ms: int
     at_ms: int
     status: WorkerStatus | None
+
+    @property
+    def clock_ahead_ms(self) -> int:
+        """How far the worker's clock is certain to be ahead (positive) or behind (negative).
+
+        The worker read its clock at some point between the request and the response, so a delay in
+        either direction doesn't count. This is 0 if the worker didn't report its time.
+        """
+        if self.status is None or (now_ms := self.status.now_ms) is None:
+            return 0
+        earliest_ms, latest_ms = sorted((self.requested_at_ms, self.at_ms))  # clocks can go back
+        return now_ms - min(max(now_ms, earliest_ms), latest_ms)
 
 
 class WorkerWatch:
@@ -49,6 +63,7 @@ class WorkerWatch:
     Args:
         connected: Returns the workers that run in other processes.
         unresponsive: Returns the workers that aren't responding to pings.
+        clock: The cluster's clock, so that workers aren't blamed for this machine's wrong clock.
         zone: This node's zone, if it has one.
     """
 
@@ -71,6 +86,7 @@ class WorkerWatch:
         self._clock = clock
         self._started_at_ms = clock.now_ms()
         self._requests: dict[str, asyncio.Task[bool]] = {}
+        self._is_running = False
 
     def workers(self) -> list[WorkerInfo]:
         """Returns all workers. In-process services appear as one worker with an empty ID."""
@@ -96,6 +112,22 @@ class WorkerWatch:
             (each, response.status) for each, response in responses if response and response.status
         ]
 
+    def wrong_clocks(self) -> list[tuple[WorkerInfo, int]]:
+        """Returns each worker whose clock is wrong, with its ``clock_ahead_ms``."""
+        responses = ((each, self.responses.get(each.id)) for each in self.workers())
+        return [
+            (each, response.clock_ahead_ms)
+            for each, response in responses
+            if response and abs(response.clock_ahead_ms) > CLOCK_ERROR_MS_MAX
+        ]
+
+    def on_connection(self, id: str) -> None:
+        """Polls a new worker immediately, so that a check after a deploy finds its problems."""
+        if self._is_running and id not in self._requests:
+            for worker in self.workers():
+                if worker.id == id and not worker.is_draining:
+                    self.request_status(worker)
+
     def request_status(self, worker: WorkerInfo) -> "asyncio.Task[bool]":
         """Asks a worker for its status in the background, unless a request is already in flight.
 
@@ -111,6 +143,7 @@ class WorkerWatch:
 
     async def run(self) -> None:
         """Polls the workers until cancelled."""
+        self._is_running = True
         try:
             while True:
                 await asyncio.sleep(WORKER_STATUS_MS / 1000)
@@ -126,11 +159,13 @@ class WorkerWatch:
                     elif worker.id in self._requests:
                         self._requests[worker.id].cancel()
         finally:
+            self._is_running = False
             for request in self._requests.values():
                 request.cancel()
 
     async def _fetch(self, id: str, origin: Origin) -> bool:
         send = partial(self._client.open, origin, "GET", STATUS_PATH, [], worker_id=id)
+        sent_at_ms = self._clock.now_ms()
         response = await fetch(send, b"", WORKER_STATUS_BYTES_MAX)
         if not isinstance(response, WholeResponse):
             return False
@@ -138,7 +173,7 @@ class WorkerWatch:
         if response.status == 200:
             with suppress(msgspec.DecodeError):
                 status = decode_status(response.body)
-        self.responses[id] = StatusResponse(self._clock.now_ms(), status)
+        self.responses[id] = StatusResponse(sent_at_ms, self._clock.now_ms(), status)
         return True
 
 

@@ -268,8 +268,9 @@ _HOSTS_MAX = 100  # Bounds the cardinality, since callers choose the host names.
 _WORKERS: tuple[Row[NodeStatistics], ...] = (
     gauge(
         "perdure_worker_problems",
-        "Workers that are `frozen`, are in a `crash_loop`, have `abandoned_steps`, or have "
-        "`blocked_slots`: all slots of a limit are held by steps that wait for other invocations. "
+        "Workers that are `frozen`, are in a `crash_loop`, or have a `wrong_clock`, "
+        "`abandoned_steps` or `blocked_slots`: all slots of a limit are held by steps that wait "
+        "for other invocations. "
         "`missing_host` counts hosts without a worker that invocations are waiting for. "
         "Several nodes can count the same worker or host.",
         lambda n: sorted(n.worker_problems.items()),

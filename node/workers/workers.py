@@ -75,6 +75,7 @@ class Workers:
     ) -> None:
         self.processes: ConnectedWorkers | None = None
         self.is_node_dead: Callable[[int], bool] = lambda node: False
+        self.on_connection: Callable[[str], None] = lambda id: None  # receives the worker's ID
         self.suspects = PoisonDetector(self._isolate)
         self.sticky = StickyReviews()
         self._client = client
@@ -206,6 +207,7 @@ class Workers:
         self._absent_since.pop(id, None)
         self._run(self._request_claims(id, self._subscribers))
         self._run(self._send_freeze_limit(id))
+        self.on_connection(id)
         if self.processes is not None and self.processes.is_draining(id):
             self._poll_sticky(self.describe(id, ""))
         self._track_slots(id)

@@ -124,6 +124,7 @@ def read_status(slots: Slots, registry: Registry, is_draining: bool, now_ms: int
         abandoned_steps=sorted(+slots.abandoned),
         blocked_limits=sorted(map(str, blocked)),
         blocking_steps=sorted({step.name for step in lasting if blocked & {*step.blocked_limits}}),
+        now_ms=now_ms,
     )
 
 

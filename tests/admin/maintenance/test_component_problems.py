@@ -47,7 +47,10 @@ _WITHOUT = {
     "snapshots": "problems, as snapshot_failure and late_backup",
 }
 _FOLDERS = {
-    "workers": ("workers", "crash loops", "reloads", "abandoned steps", "blocked slots"),
+    "workers": (
+        *("workers", "crash loops", "reloads"),
+        *("abandoned steps", "blocked slots", "worker clocks"),
+    ),
     "invoker": ("long journals", "slow queues"),
     "sources": ("sources", "paused sources", "outbox rows", "outbox policies", "parked"),
     "webhooks": ("hooks", "webhooks", "webhook keys"),
@@ -268,6 +271,14 @@ def break_blocked_slots(node: RunningNode, port: int) -> str:
     return "may be deadlocked: all slots of service Gpu"
 
 
+def break_worker_clocks(node: RunningNode, port: int) -> str:
+    """Stands in for a worker. tests/sdk/serving/test_worker_clocks.py has a real one."""
+    process = WorkerInfo(id="c", machine="media-3", pid=7, deployment="dp", caller="", since_ms=1)
+    administration: Any = node.node.administration
+    administration._node.workers.wrong_clocks = lambda: [(process, -59_990)]
+    return "the clock of worker media-3 (pid 7) is wrong: it is about 1m behind the server's"
+
+
 def break_slow_queues(node: RunningNode, port: int) -> str:
     """Stands in for a long wait. tests/node/invoker/test_backlog.py has real ones."""
     administration: Any = node.node.administration
@@ -378,6 +389,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "reloads": break_reloads,
     "abandoned steps": break_abandoned_steps,
     "blocked slots": break_blocked_slots,
+    "worker clocks": break_worker_clocks,
     "compaction": break_compaction,
     "scrubs": break_scrubs,
     "read-only": break_read_only,
