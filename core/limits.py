@@ -729,6 +729,11 @@ SIGN_IN_MS = 10 * 60_000
 QUERIES_MAX = 4
 QUERIES_WAITING_MAX = 64
 QUERY_STATEMENT_BYTES_MAX = 256 * KIB
+# Maximum depth of a statement, in tokens: about 1,000 times `OR a = 1`. Much deeper ones overflow
+# DataFusion's stack. A larger stack would only let them freeze the node, as planning holds the GIL.
+QUERY_DEPTH_MAX = 4_000
+# The depth that a UNION or another set operation counts as, because it is slower to plan.
+QUERY_SET_OPERATION_DEPTH = 8
 # The default and maximum statement timeout. A running statement prevents the tables from reusing
 # disk pages. Known clients give up after only 13 s.
 QUERY_TIMEOUT_MS = 60_000

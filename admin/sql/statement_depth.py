@@ -11,12 +11,7 @@ import re
 from collections.abc import Iterator
 
 from perdure.core.errors import QueryRefused
-
-# Maximum depth of a statement, in tokens: about 1,000 times `OR a = 1`. Much deeper ones overflow
-# DataFusion's stack. A larger stack would only let them freeze the node, as planning holds the GIL.
-QUERY_DEPTH_MAX = 4_000
-# The depth that a UNION or another set operation counts as, because it is slower to plan.
-QUERY_SET_OPERATION_DEPTH = 8
+from perdure.core.limits import QUERY_DEPTH_MAX, QUERY_SET_OPERATION_DEPTH
 
 # This must agree with DataFusion's PostgreSQL dialect on where each string and comment ends.
 # Otherwise, a quote inside one of them could hide the rest of the statement.
