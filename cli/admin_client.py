@@ -24,7 +24,7 @@ from perdure.cli.errors import AdminApiError
 from perdure.cli.output import print_warning
 from perdure.cli.tls_trust import explain_tls
 from perdure.core.errors import NodeUnreachable, UnexpectedAnswer
-from perdure.core.secret import mask_credentials
+from perdure.core.secret import redact_urls
 from perdure.proto.error_source import find_source, is_proxy_failure
 
 Document = dict[str, object]
@@ -85,7 +85,7 @@ class AdminClient:
         make_tls: Callable[[], ssl.SSLContext] = ssl.create_default_context,
     ) -> None:
         # The URL appears in messages, so mask any credentials in it. They are never sent anyway.
-        shown = mask_credentials(url.rstrip("/"))
+        shown = redact_urls(url.rstrip("/"), shows_path=True)
         self.url = shown if socket_path is None else f"unix:{socket_path}"
         self._token = token
         self._warned: set[str] = set()

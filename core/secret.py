@@ -6,8 +6,17 @@ from typing import Generic, TypeVar
 T = TypeVar("T", str, bytes)
 
 MASK = "***"
-# Matches the credentials in a URL. A password may contain "@" or an apostrophe.
-_CREDENTIALS = re.compile(r'(?<=//)[^/\s"]*@')
+# These patterns are compiled on first use, which saves time at startup.
+_CREDENTIALS = r"""(?x)
+      (?<=//) [^/?#"]* @                              # A password may contain "@" or "'".
+    | (?<=//) [^/?#"\[:]* : (?!\d*[/?#,'"]) .*? @     # No port follows, so this is a password too.
+    | (?: ^ | (?<=^['"]) | (?<=:/) ) [\w.%-]+ : [^/]+ @  # The "//" is missing.
+"""
+_ORIGIN = r"[^?#]*?//[^/?#]*"
+# Without a slash before it, only "?name=" is taken for a query.
+_BEFORE_QUERY = r"[^?#/]*/[^?#]*[?#]|[^?]*\?(?=[^=]+=)"
+# What may follow a URL in a message, or in the representation of a list.
+_PUNCTUATION = "'\")]},?"
 
 
 class Secret(Generic[T]):
@@ -35,6 +44,23 @@ class Secret(Generic[T]):
         return hash(self._value)
 
 
-def mask_credentials(text: str) -> str:
-    """Masks the user names and passwords of any URLs in the text."""
-    return _CREDENTIALS.sub(f"{MASK}@", text)
+def redact_urls(text: str, *, shows_path: bool = False) -> str:
+    """Hides the credentials, query and fragment of each URL in the text, even if it is malformed.
+
+    The path is hidden too unless ``shows_path`` is true, because a webhook's path is often its
+    secret. A handler's URL, ``service://…``, contains no secret and is returned unchanged.
+    """
+    if text.startswith("service://"):
+        return text
+    return re.sub(r"\S+", lambda word: _redact_word(word[0], shows_path=shows_path), text)
+
+
+def _redact_word(word: str, *, shows_path: bool) -> str:
+    word = re.sub(_CREDENTIALS, f"{MASK}@", word)
+    if not shows_path and (origin := re.match(_ORIGIN, word)):
+        return f"{origin[0]}/…"
+    if start := re.match(_BEFORE_QUERY, word):
+        query = word[start.end() :]
+        if secret := query.rstrip(_PUNCTUATION):
+            return f"{start[0]}{MASK}{query.removeprefix(secret)}"
+    return word

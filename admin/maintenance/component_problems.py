@@ -25,10 +25,11 @@ from perdure.admin.maintenance.problem_types import (
 from perdure.admin.maintenance.scrub_progress import find_stuck_scrubs
 from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES
+from perdure.core.secret import redact_urls
 from perdure.node.registry.calls import HANDLER_PREFIX
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.sources.edits import address_of, kind_of, name_of
-from perdure.node.streams.subscription_names import id_of, without_path
+from perdure.node.streams.subscription_names import id_of
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler
 from perdure.node.workers.connections import WorkerInfo
 from perdure.node.workers.crash_loops import summarize_failure
@@ -168,7 +169,7 @@ def _hooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     failing, hooks = node.webhooks.delivery.failing(), node.rule_store.ruleset.hooks
     for name, reason in failing.items():
         url = hooks[name].to  # the URL's path often contains a secret
-        failing[name] = reason.replace(url, without_path(url))
+        failing[name] = reason.replace(url, redact_urls(url))
     for name, hook in hooks.items():
         if hook.to.startswith(HANDLER_PREFIX) and not hook.disabled:
             _check_handler(node, failing, name, hook.target.service, hook.target.handler)
@@ -296,7 +297,7 @@ def _audit_head(node: NodeComponents, _: RuntimeStatistics) -> Failing:
 
 def _traces(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     problem = node.tracing.problem if node.tracing is not None else ""
-    return {without_path(node.config.tracing_endpoint or ""): problem} if problem else {}
+    return {redact_urls(node.config.tracing_endpoint or ""): problem} if problem else {}
 
 
 def _compaction(node: NodeComponents, running: RuntimeStatistics) -> Failing:

@@ -59,6 +59,7 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import MIB, QUERY_SCAN_BYTES, QUERY_SCAN_ROWS
+from perdure.core.secret import redact_urls
 from perdure.engine.tables.invocations import Failure, Success, split_filed_service
 from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.journal_table import restore_entry
@@ -86,7 +87,7 @@ from perdure.engine.tables.streams import (
     stream_partition_key,
 )
 from perdure.node.registry.model import Deployment, Service, ServiceType
-from perdure.node.streams.subscription_names import SERVICE, subscription_name, without_path
+from perdure.node.streams.subscription_names import SERVICE, subscription_name
 from perdure.node.streams.subscription_state import MAIN, Subscription, decode_subscription
 
 # ``entry_json`` is NULL for larger entries, since each byte can take four characters in JSON.
@@ -497,7 +498,7 @@ def _with_root(name: str) -> Callable[[_SubscriptionRow], str | None]:
 
 def _subscription_problem(row: _SubscriptionRow) -> str | None:
     url = row.found.spec.url
-    return row.found.problem.replace(url, without_path(url)) if row.found.problem else None
+    return row.found.problem.replace(url, redact_urls(url)) if row.found.problem else None
 
 
 _SUBSCRIPTIONS: dict[str, Column] = {
@@ -505,7 +506,7 @@ _SUBSCRIPTIONS: dict[str, Column] = {
     "name": lambda row: subscription_name(row.key),
     "type": lambda row: row.found.spec.type,
     "pattern": _with_root("pattern"),
-    "url": lambda row: without_path(row.found.spec.url) or None,
+    "url": lambda row: redact_urls(row.found.spec.url) or None,
     "wake_stream": _with_root("wake_stream"),
     "streams": lambda row: row.found.stream_count,
     "behind": lambda row: row.found.behind_count,

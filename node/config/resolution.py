@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.secret import mask_credentials
+from perdure.core.secret import redact_urls
 from perdure.core.variables import CONFIG_VARIABLE, IMAGE_VARIABLE, is_node_variable
 from perdure.node.config.model import TABLES, Config, Setting, settings
 from perdure.node.config.restate_keys import (
@@ -144,8 +144,8 @@ class _Layers(msgspec.Struct):
             value = setting.kind.parse(raw)
         except ValueError as error:
             is_secret = setting.kind.name == "headers"
-            shown = "" if is_secret else f" = {mask_credentials(repr(raw))}"
-            raise InvalidConfiguration(f"{key}{shown} ({source.name}): {error}") from None
+            shown = "" if is_secret else f" = {raw!r}"
+            raise _invalid_value(f"{key}{shown} ({source.name}): {error}") from None
         self.values[setting.path] = value
         self.sources[setting.key] = source
 
@@ -305,6 +305,11 @@ def _path_of(stem: str) -> KeyPath:
 # --- Both ---------------------------------------------------------------------------------------
 
 
+def _invalid_value(message: str) -> InvalidConfiguration:
+    # The reason may repeat a URL or suggest a correction of it, so the whole message is redacted.
+    return InvalidConfiguration(redact_urls(message, shows_path=True))
+
+
 def _is_blank(raw: object) -> bool:
     return isinstance(raw, str) and not raw.strip()
 
@@ -318,9 +323,7 @@ def _apply_foreign(
             try:
                 raw = translation.convert(raw)
             except ValueError as error:
-                shown = mask_credentials(repr(raw))
-                message = f"{written} = {shown} ({source.name}): {error}"
-                raise InvalidConfiguration(message) from None
+                raise _invalid_value(f"{written} = {raw!r} ({source.name}): {error}") from None
         if raw is None:
             return
         layers.put(SETTINGS[translation.path], raw, written, source)

@@ -5,8 +5,6 @@ key is also a URL path, relative to the streams endpoint. This subscription can 
 under ``chat/``, its *root*.
 """
 
-from perdure.node.registry.calls import HANDLER_PREFIX
-
 SERVICE = "perdure.Subscriptions"
 _SUBSCRIPTIONS = "__ds/subscriptions/"
 
@@ -34,13 +32,3 @@ def root_of(name: str) -> str:
 def id_of(key: str) -> str:
     """Returns a subscription's ID, which is the last path segment of its key."""
     return key.rpartition("/")[2]
-
-
-def without_path(url: str) -> str:
-    """Redacts the path of a webhook URL, because it often contains a secret.
-
-    Handler URLs are returned unchanged.
-    """
-    if url.startswith(HANDLER_PREFIX) or not url:
-        return url
-    return "/".join([*url.split("/")[:3], "…"])

@@ -17,6 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.limits import SUBSCRIPTION_BYTES_MAX
+from perdure.core.secret import redact_urls
 from perdure.core.task_set import TaskSet
 from perdure.core.timestamps import format_time
 from perdure.engine.tables.invocations import HandlerKind
@@ -43,7 +44,7 @@ from perdure.node.streams.subscription_messages import (
     json_response,
     reject,
 )
-from perdure.node.streams.subscription_names import SERVICE, id_of, without_path
+from perdure.node.streams.subscription_names import SERVICE, id_of
 from perdure.node.streams.subscription_state import (
     PULL_WAKE,
     WEBHOOK,
@@ -195,7 +196,7 @@ class SubscriptionService:
         subscription = state.subscription
         url = subscription.spec.url
         problem = (
-            subscription.problem.replace(url, without_path(url)) if subscription.failures else ""
+            subscription.problem.replace(url, redact_urls(url)) if subscription.failures else ""
         )
         backlog = Backlog(subscription.behind_count, subscription.behind_since_ms, problem)
         ports.access.backlogs.put(ports.access.home(key), key, backlog)

@@ -20,7 +20,7 @@ from perdure.admin.api.invocations.reading import InvocationReader
 from perdure.core import limits
 from perdure.core.errors import NotFound, Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
-from perdure.core.secret import mask_credentials
+from perdure.core.secret import redact_urls
 from perdure.engine.outcomes import outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
@@ -243,7 +243,7 @@ async def _send(
     The report is returned as bytes if a codec has encoded it.
     """
     deployment, worker, discovery = choice.deployment, choice.worker, context.discovery
-    peer = worker or mask_credentials(deployment.uri)
+    peer = worker or redact_urls(deployment.uri, shows_path=True)
     is_http1 = deployment.http_version == HTTP_1
     endpoint = Endpoint(uri=deployment.uri, use_http_11=is_http1, headers=deployment.headers)
     headers = [(b"content-type", MEDIA_TYPE), *common_headers(endpoint, discovery.cluster_name)]
@@ -274,7 +274,9 @@ async def _send(
 def _describe_worker(choice: Choice) -> InspectingWorker:
     deployment, worker = choice.deployment, choice.worker
     if worker is None:
-        return InspectingWorker(deployment=deployment.id, address=mask_credentials(deployment.uri))
+        return InspectingWorker(
+            deployment=deployment.id, address=redact_urls(deployment.uri, shows_path=True)
+        )
     return InspectingWorker(
         deployment=deployment.id,
         version=given(deployment.metadata.get(VERSION)),

@@ -11,6 +11,7 @@ from perdure.admin.api.http.requests import Request
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_key_of
 from perdure.core.limits import HOOK_TIMEOUT_MS, HOOKS_MAX
+from perdure.core.secret import redact_urls
 from perdure.engine.commands.actions import Accepted, Outcome
 from perdure.engine.commands.apply_version import RULE_SET
 from perdure.engine.commands.commands import Invoke
@@ -187,8 +188,8 @@ def _find(context: Context, name: str) -> Hook:
 
 def _summary(name: str, hook: Hook, caller: Caller) -> HookSummary:
     to, target = hook.to, hook.target
-    if not (to.startswith(HANDLER_PREFIX) or caller.may(Permission.RUN)):
-        to = "/".join([*to.split("/")[:3], "…"])  # the path often contains a secret
+    if not caller.may(Permission.RUN):
+        to = redact_urls(to)
     return HookSummary(
         name=name,
         to=to,

@@ -22,6 +22,7 @@ from perdure.admin.api.http.table_scan import store_of
 from perdure.core.errors import BadRequest, Conflict, NotFound, PerdureError, TooManyRequests
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, partition_of
+from perdure.core.secret import redact_urls
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import STREAM_SUBSCRIPTIONS
 from perdure.engine.objects import state_entries
@@ -46,7 +47,6 @@ from perdure.node.streams.subscription_names import (
     root_of,
     subscription_key,
     subscription_name,
-    without_path,
 )
 from perdure.node.streams.subscription_state import (
     MAIN,
@@ -203,7 +203,7 @@ def _visible(row: S, request: Request) -> S:
     The URL's path may contain a secret, so it is also removed from the error message.
     """
     if row.url and not request.caller.may(Permission.RUN):
-        shown = without_path(row.url)
+        shown = redact_urls(row.url)
         if row.problem:
             row.problem = row.problem.replace(row.url, shown)
         row.url = shown

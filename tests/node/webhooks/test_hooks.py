@@ -8,6 +8,7 @@ import json
 from pathlib import Path
 
 import pytest
+from tests.admin.api.running_node import request
 from tests.node.webhooks.receiver import SAMPLE, Receiver, Scene, serving, with_node
 from tests.support.polling import until
 
@@ -252,3 +253,28 @@ def refusals(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
     with_node(tmp_path_factory.mktemp("node"), work)
     return found
+
+
+@pytest.mark.slow
+def test_viewer_sees_no_secret_in_a_url(tmp_path: Path) -> None:
+    async def work(scene: Scene) -> None:
+        origin, handler = scene.ingress_url.rstrip("/"), f"service://{SAMPLE}/take"
+        urls = {"bare": f"{origin}?token=1", "path": f"{origin}/token", "handler": handler}
+        for name, url in urls.items():
+            await scene.put_hook(name, to=url, disabled=True)
+
+        async def shown_to(role: str) -> list[str]:
+            created = await scene.admin("POST", "/perdure/keys", {"name": role, "role": role})
+            headers = {"authorization": f"Bearer {created.json()['key']}"}
+            responses = [
+                await asyncio.to_thread(
+                    request, scene.admin_url, "GET", f"/perdure/hooks/{name}", b"", headers
+                )
+                for name in urls
+            ]
+            return [response.json()["to"] for response in responses]
+
+        assert await shown_to("admin") == [*urls.values()]
+        assert await shown_to("viewer") == [f"{origin}/…", f"{origin}/…", handler]
+
+    with_node(tmp_path, work)
