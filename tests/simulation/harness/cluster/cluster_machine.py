@@ -335,7 +335,12 @@ class ClusterLife:
         store = self.host.partitions[partition].processor.store.kv_store
         assert isinstance(store, SimStore)
         damage = StoreUnreadable("simulated damage", is_damaged=True)
-        self.context.copy().run(self.host._replicas[partition].repair, damage, store.start_over)
+
+        def empty_tables() -> bool:
+            self.world.monitor.on_damaged(self, partition)
+            return store.start_over()
+
+        self.context.copy().run(self.host._replicas[partition].repair, damage, empty_tables)
 
     def is_repairing(self, partition: int) -> bool:
         """Returns whether a partition is halted until its damaged tables have been emptied."""

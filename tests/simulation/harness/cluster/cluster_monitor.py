@@ -54,6 +54,7 @@ class Monitor:
         self._chained: dict[SegmentKey, SegmentMeta] = {}
         self._readable: dict[int, int] = defaultdict(int)  # LSN, exclusive
         self._durable: dict[tuple[str, int], int] = {}
+        self._durable_before_damage: dict[tuple[str, int], int] = defaultdict(int)
         self._metas: dict[int, PartitionMeta] = {}
 
     def raise_violation(self) -> None:
@@ -98,7 +99,9 @@ class Monitor:
         below = segment.base_lsn + up_to
         for node in meta.replicas.current:
             durable = self._durable.get((f"node-{node}", key[0]))
-            if durable is not None and durable < below - 1:
+            # A trim may have been decided before the replica's tables were found damaged.
+            former = self._durable_before_damage[f"node-{node}", key[0]]
+            if durable is not None and max(durable, former) < below - 1:
                 self._report(
                     f"I-24: partition {key[0]} trimmed below {below}, {node} has {durable}"
                 )
@@ -197,6 +200,12 @@ class Monitor:
         """A partition's tables are about to be replaced."""
         self.copies += 1
         self._durable.pop((life.machine.name, partition), None)
+
+    def on_damaged(self, life: "ClusterLife", partition: int) -> None:
+        """A partition's damaged tables are about to be emptied."""
+        key = life.machine.name, partition
+        former = self._durable_before_damage
+        former[key] = max(former[key], self._durable.get(key, 0))
 
     def on_reloaded(self, life: "ClusterLife", store: PartitionStore) -> None:
         """A partition's tables were replaced or emptied."""
