@@ -42,7 +42,6 @@ from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.json_text import load_json
 from perdure.sdk.steps.once.django import check_message
-from perdure.web.buffered_response import WholeResponse
 
 T = TypeVar("T")
 
@@ -260,7 +259,7 @@ class _Call(ClientCall):
         if skipped is not None:
             skipped.defer()
 
-        def on_response(response: WholeResponse) -> None:
+        def on_response(response: Any) -> None:
             receipt.read(response)
             if skipped is not None:
                 skipped.count_deferred(response)
