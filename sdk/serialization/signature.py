@@ -234,17 +234,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     found = list(signature.parameters.values())[1 if skips_self else 0 :]
     passed = find_passed(function)
     found = [each for each in found if each.name not in passed or each.default is not each.empty]
-    for parameter in found:
-        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-            raise TypeError(
-                f"{function.__qualname__}: *{parameter.name} is not supported. Declare each "
-                "parameter by name"
-            )
-        if parameter.kind == parameter.POSITIONAL_ONLY:
-            raise TypeError(
-                f"{function.__qualname__}: {parameter.name} can't be positional-only. Remove the "
-                "`/`"
-            )
+    _check_kinds(function, found)
     if found and found[0].name not in hints:
         warn_of_context(function, found[0])
     for each in found:
@@ -280,6 +270,21 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
         {each.name: each.default for each in found if copy_value(each.default) is not each.default},
         any(each.has_factories for each in arguments.values()),
     )
+
+
+def _check_kinds(function: Callable[..., Any], parameters: list[inspect.Parameter]) -> None:
+    """Rejects parameters that can't be passed by name."""
+    for parameter in parameters:
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            raise TypeError(
+                f"{function.__qualname__}: *{parameter.name} is not supported. Declare each "
+                "parameter by name"
+            )
+        if parameter.kind == parameter.POSITIONAL_ONLY:
+            raise TypeError(
+                f"{function.__qualname__}: {parameter.name} can't be positional-only. Remove the "
+                "`/`"
+            )
 
 
 def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> bytes:
