@@ -100,6 +100,12 @@ def test_bad_destination_is_usage_error(terminal: Terminal, destination: str) ->
     assert "s3://bucket/prefix" in done.err
 
 
+def test_refused_destination_hides_its_signature(terminal: Terminal) -> None:
+    done = terminal.type("snapshots", "list", "--destination", "az://backups/shop?sig=hunter2")
+    assert "az://backups/shop" in done.err
+    assert "hunter2" not in done.err
+
+
 def test_empty_destination_has_no_sets(terminal: Terminal, tmp_path: Path) -> None:
     destination = f"file://{tmp_path}/none"
     done = terminal.type("snapshots", "list", "--destination", destination)
