@@ -47,7 +47,7 @@ def check_depth(statement: str) -> None:
     if estimate_depth(statement) > QUERY_DEPTH_MAX:
         raise QueryRefused(
             "the statement chains too many operators, such as OR or UNION: use IN (…) or VALUES "
-            "for a long list, or group the terms in parentheses"
+            "for a long list"
         )
 
 
