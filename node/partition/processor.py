@@ -301,6 +301,10 @@ class Processor:
         self._on_failure(error)
 
     def _drain(self) -> None:
+        if self.halted is not None:
+            # A repair waits for an empty backlog, and then reads these records from the log again.
+            self._drop_backlog(self._halted_error(self.halted))
+            return
         if self._pauses or self._is_comparison_due or self._next_slice.is_pending:
             return
         if self._is_applying:
@@ -386,7 +390,6 @@ class Processor:
 
     def _halt(self, violation: InvariantViolation) -> None:
         self.halted = violation
-        lost, self._committed = self._committed, deque()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
         # A repair reuses this processor, which must not wait for a flush that will never happen.
@@ -394,12 +397,16 @@ class Processor:
         self._is_flush_near = self._is_comparison_due = False
         log.error("partition.halted", cause=violation, partition=self.partition)
         error = self._halted_error(violation)
-        for *_, context in lost:
-            if context.on_lost is not None:
-                context.on_lost(error)
+        self._drop_backlog(error)
         if self.leader is not None:
             self.leader.on_halted(error)
         self._report_applied()
+
+    def _drop_backlog(self, error: PartitionUnavailable) -> None:
+        lost, self._committed = self._committed, deque()
+        for *_, context in lost:
+            if context.on_lost is not None:
+                context.on_lost(error)
 
     def _halted_error(self, violation: InvariantViolation) -> PartitionUnavailable:
         return PartitionUnavailable(

@@ -326,7 +326,8 @@ class PartitionReplica:
         except LogDamaged as failure:
             self._report_broken(str(failure))
         except (Exception, InvariantViolation) as failure:  # bulkhead: a failed replica is reported
-            self._report_broken(f"following the log failed: {failure!r}")
+            halted = self._processor.halted
+            self._report_broken(str(halted) if halted else f"following the log failed: {failure!r}")
 
     def _check_tables(self, table_meta: Meta) -> None:
         """Checks that downloaded tables are safe to use.
@@ -364,6 +365,8 @@ class PartitionReplica:
             applied = asyncio.Event()
             self._processor.when_applied(applied.set)
             await applied.wait()
+        if self._processor.halted is not None:
+            raise self._processor.halted  # ends ``_follow``, since no more records can be applied
         self._check_progress()
 
     def _check_progress(self) -> None:

@@ -6,6 +6,7 @@ Equal digests don't prove that, so each test makes the replica run a call.
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from tests.simulation.harness.cluster.cluster_faults import DAMAGE
@@ -19,7 +20,7 @@ from tests.simulation.harness.seeds import batches, chosen, repeatable
 
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.table_digests import live_replicas
-from perdure.core.errors import MembershipRefused
+from perdure.core.errors import MembershipRefused, StoreUnreadable
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.engine.tables.objects import StateEntry
 from perdure.node.runtime.table_comparison import compare_now
@@ -35,6 +36,14 @@ async def _leave_intact(cluster: SimulatedCluster, life: ClusterLife) -> None:
 async def _damage(cluster: SimulatedCluster, life: ClusterLife) -> None:
     life.damage_tables(PARTITION)
     await cluster.until(lambda: not life.is_repairing(PARTITION), "the tables are emptied")
+
+
+async def _damage_while_catching_up(cluster: SimulatedCluster, life: ClusterLife) -> None:
+    """Lets more records arrive between the halt and the repair."""
+    processor = life.host.partitions[PARTITION].processor
+    life.context.copy().run(processor.halt_for_repair, StoreUnreadable("simulated damage"))
+    await _call(cluster, next(each for each in cluster.lives() if each is not life))
+    await _damage(cluster, life)
 
 
 async def _diverge(cluster: SimulatedCluster, life: ClusterLife) -> None:
@@ -55,8 +64,15 @@ async def _lose(cluster: SimulatedCluster, life: ClusterLife) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("role", ["follower", "former leader", "leader"])
-@pytest.mark.parametrize("repair", [_leave_intact, _damage, _diverge, _lose])
+@pytest.mark.parametrize(
+    ("repair", "role"),
+    [
+        *product(
+            [_leave_intact, _damage, _diverge, _lose], ["follower", "former leader", "leader"]
+        ),
+        (_damage_while_catching_up, "follower"),
+    ],
+)
 def test_repaired_replica_runs_calls_and_timers_as_leader(repair, role: str) -> None:
     async def main(loop: SimLoop) -> None:
         cluster = SimulatedCluster(loop, 4)
