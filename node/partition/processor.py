@@ -301,9 +301,10 @@ class Processor:
         self._on_failure(error)
 
     def _drain(self) -> None:
-        if self.halted is not None:
+        violation = self.halted
+        if violation is not None:
             # A repair waits for an empty backlog, and then reads these records from the log again.
-            self._drop_backlog(self._halted_error(self.halted))
+            self._drop_backlog(self._halted_error(violation))
             return
         if self._pauses or self._is_comparison_due or self._next_slice.is_pending:
             return
