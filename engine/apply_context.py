@@ -69,6 +69,7 @@ class ApplyContext:
         "actions",
         "attempt",
         "hashed_groups",
+        "late_signal_count",
         "local_messages",
         "lsn",
         "now_ms",
@@ -103,6 +104,8 @@ class ApplyContext:
         self.attempt: Effects | None = None
         self.local_messages: list[Message] = []
         self.hashed_groups: list[bytes] = []
+        # Orders the signals that this record saves for failed invocations.
+        self.late_signal_count = 0
         # Created on first use, so it remains None if the record doesn't affect any pools.
         self.pools: PoolTree | None = None
         # Set if a shared pool has rejected the record's call.

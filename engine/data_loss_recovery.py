@@ -67,6 +67,7 @@ from perdure.engine.tables.invocations import (
     Inboxed,
     Spec,
     attacher_suffix,
+    waiting_sink,
 )
 from perdure.engine.tables.journal import Entry, completion_suffix
 from perdure.engine.tables.keys import outbox_key
@@ -286,7 +287,7 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
             context.send(sink.caller, Complete(sink, payload, False))
         case _ if command.call is not None and not _has_input(context, command.call, command.id):
             accept_call(context, command.call)
-        case _ if row.spec.sink != sink:
+        case _ if waiting_sink(row.spec) != sink:
             add_attacher(context, command.id, row, sink)
         case _:
             pass  # the caller gets the result when the invocation ends

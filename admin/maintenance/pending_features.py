@@ -57,6 +57,7 @@ FEATURES = {
         "reports of changed arguments",
     ),
     11: ("rate limits for calls that have waited for a worker", "continuing from a failure"),
+    12: ("continuing from a failure under the same ID",),
 }
 """The user-facing names of the features that each apply version introduced."""
 

@@ -36,6 +36,7 @@ from perdure.engine.tables.invocations import (
     Queued,
     Status,
     Target,
+    continued_at_ms,
     modified_at_ms,
     split_filed_service,
 )
@@ -183,7 +184,8 @@ def _has_lock(r: InvocationRow) -> bool:
 
 
 def _runnable_at(r: InvocationRow) -> int:
-    return r.row.spec.execute_at_ms or r.row.spec.created_at_ms
+    spec = r.row.spec
+    return continued_at_ms(spec) or spec.execute_at_ms or spec.created_at_ms
 
 
 def _run_at(r: InvocationRow) -> int | None:

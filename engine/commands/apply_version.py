@@ -23,6 +23,7 @@ VERSIONS = {
     9: "0.9.0",
     10: "0.10.0",
     11: "0.11.0",
+    12: "0.12.0",
 }
 """The first release that supports each version. A released version must never change."""
 
@@ -213,6 +214,9 @@ LATE_STARTS = 11
 """A new invocation that has had to wait for a worker is checked against its rate limits again."""
 CONTINUED_FAILURES = 11
 """A failed invocation can continue from its failure, with its steps' idempotency keys."""
+
+KEPT_IDENTITY = 12
+"""An invocation that continues from its failure keeps its ID, its caller and its signals."""
 
 
 def version_of_release(release: str) -> int:

@@ -311,7 +311,8 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     id: InvocationId
     # Identifies the run to repeat.
     accepted_lsn: int
-    # An id in the same partition. It equals ``id`` for workflows and unfinished invocations.
+    # An id in the same partition. It equals ``id`` for workflows and unfinished invocations. From
+    # apply version 12, it may also do so if the run ``continues``.
     new_id: InvocationId
     # The number of journal entries to retain.
     cut: int

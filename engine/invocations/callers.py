@@ -17,6 +17,8 @@ from perdure.engine.tables.invocations import (
     Result,
     SinkType,
     Spec,
+    continued_at_ms,
+    waiting_sink,
 )
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto.frames import MessageType
@@ -52,7 +54,7 @@ def send_result(end: Termination) -> None:
     outcome = end.outcome if context.store.apply_version >= LIFECYCLE else 0
     has_failed = end.outcome is InvocationOutcome.FAILED or result is DEADLINE_EXCEEDED
     is_unheard = has_failed and not has_waiting_handler(context.store, end.id, spec, end.progress)
-    if spec.sink is not None:
+    if spec.sink is not None and not continued_at_ms(spec):
         context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
     if end.progress.has_attachers:
         for _, sink in context.store.attachers.scan(end.id):
@@ -69,7 +71,7 @@ def has_waiting_handler(
     store: PartitionStore, id: InvocationId, spec: Spec, progress: Progress
 ) -> bool:
     """Returns whether another invocation has called this one, or has attached to it."""
-    if spec.sink is not None and spec.sink.type not in _PASSIVE_SINKS:
+    if (first := waiting_sink(spec)) is not None and first.type not in _PASSIVE_SINKS:
         return True
     return progress.has_attachers and any(
         sink.type not in _PASSIVE_SINKS for _, sink in store.attachers.scan(id)
@@ -79,7 +81,11 @@ def has_waiting_handler(
 def keep_if_waiting(rerun: RerunHandover) -> None:
     """Clears a rerun's caller and idempotency key if the original invocation has completed.
 
-    Otherwise, the caller is still waiting for a result, so the rerun inherits both.
+    Otherwise, the caller is still waiting for a result, so the rerun inherits both. So does a run
+    that keeps its identity, but its caller has had a result, and must attach to get another.
     """
-    if isinstance(rerun.row, Completed):
+    if rerun.keeps_identity:
+        rerun.set_prefix(continued_at_ms=rerun.context.now_ms)
+    elif isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)
+        rerun.set_prefix(continued_at_ms=0)

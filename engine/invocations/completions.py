@@ -81,7 +81,8 @@ def signal(context: ApplyContext, command: Signal) -> None:
     """Delivers a signal to an invocation.
 
     The cancel signal is handled as a cancellation request. If the invocation has ended, an
-    awakeable's result is forwarded to the reruns that inherited it, and other signals are dropped.
+    awakeable's result is forwarded to the reruns that inherited it. Other signals are saved if
+    the invocation can still continue from its failure, and dropped otherwise.
     """
     if command.index == notifications.CANCEL_SIGNAL:
         cancel(context, command.id, CancelReason.REQUESTED)

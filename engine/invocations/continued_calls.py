@@ -1,7 +1,8 @@
 """Links a run that continues from a failure to the reruns of its failed calls.
 
-The caller's journal still names the original callees, which have completed. Its attachments and
-withdrawals are therefore passed on to their reruns.
+A callee that has kept its ID only needs a new attachment. One whose saga has started again, or that
+was rerun in another way, has a new ID. The caller's journal still refers to the original, which
+therefore passes attachments and withdrawals on.
 """
 
 from perdure.core.ids import InvocationId
@@ -28,7 +29,7 @@ def is_followed(store: PartitionStore, caller: InvocationId, callee: InvocationI
 
 def leave_to_caller(rerun: RerunHandover) -> None:
     """Lets a rerun be stopped by the caller that attaches to it, as the original call could be."""
-    if rerun.command.serves_caller and rerun.new_id != rerun.id:
+    if rerun.command.serves_caller and (rerun.new_id != rerun.id or rerun.keeps_identity):
         rerun.context.store.calls.put(rerun.new_id, STARTER_LEFT, Mark())
         rerun.has_attachers = True  # so that the mark is deleted with the invocation
 

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from perdure.core.ids import InvocationId
 from perdure.core.limits import SIGNAL_AUTOMATIC_KEY_MS
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import SIGNAL_KEY_LIFETIMES
+from perdure.engine.commands.apply_version import KEPT_IDENTITY, SIGNAL_KEY_LIFETIMES
 from perdure.engine.commands.commands import SignalOnce
 from perdure.engine.invocations.transition_types import RerunHandover
 from perdure.engine.tables.calls import (
@@ -58,7 +58,8 @@ def forget_discarded(rerun: RerunHandover) -> None:
         return
     calls = rerun.context.store.calls
     discarded = _count_signals(rerun.journal) - _count_signals(rerun.entries)
-    if not discarded:
+    renewed = _renew_fingerprints(rerun)
+    if not (discarded or renewed):
         return
     receipts = [
         (row.lsn, row.fingerprint, suffix)
@@ -66,10 +67,22 @@ def forget_discarded(rerun: RerunHandover) -> None:
         if isinstance(row, SignalReceipt)
     ]
     # Equal signals can arrive in the same millisecond, and a rerun discards the later ones.
-    for _, fingerprint, suffix in sorted(receipts, reverse=True):
+    for lsn, fingerprint, suffix in sorted(receipts, reverse=True):
         if discarded[fingerprint]:
             discarded[fingerprint] -= 1
             calls.delete(rerun.id, suffix)
+        elif fingerprint in renewed:
+            calls.put(rerun.id, suffix, SignalReceipt(renewed[fingerprint], lsn))
+
+
+def _renew_fingerprints(rerun: RerunHandover) -> dict[bytes, bytes]:
+    """Maps each retained signal's fingerprint to that of its copy, which a later rerun may drop."""
+    context = rerun.context
+    return {
+        _fingerprint(each.payload, each.appended_at_ms): _fingerprint(each.payload, context.now_ms)
+        for each in (rerun.entries if context.store.apply_version >= KEPT_IDENTITY else ())
+        if each.type == MessageType.SIGNAL_NOTIFICATION
+    }
 
 
 def _queue_for_expiry(context: ApplyContext, target: InvocationId, digest: bytes) -> None:

@@ -12,7 +12,7 @@ from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import JournalWriter
 from perdure.engine.invocations.keyed_calls import note_call
-from perdure.engine.invocations.notifications import FIRST_AWAKEABLE
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL, FIRST_AWAKEABLE
 from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.tables.invocations import Spec
 from perdure.engine.tables.journal import (
@@ -37,14 +37,15 @@ _CONTINUED_IF_FAILED = (T.RUN_COMPLETION, T.CALL_COMPLETION, T.ATTACH_INVOCATION
 
 
 def retain(
-    context: ApplyContext, journal: list[Entry], command: Rerun
+    context: ApplyContext, journal: list[Entry], command: Rerun, keeps_signals: bool
 ) -> tuple[list[Entry], list[Entry]]:
     """Builds a rerun's initial journal from the old journal.
 
     Retains the entries before ``command.cut``, along with any results that they received later.
     However, a sleep that ended or a step that failed after the cut runs again, so that the old
     timeout or failure doesn't end the new run immediately. If the run continues from a failure,
-    so does the wait for a failed call or send, and a timer starts again in full.
+    so does the wait for a failed call or send, and a timer starts again in full. With
+    ``keeps_signals``, every later signal is retained too, except for cancellations.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -69,8 +70,10 @@ def retain(
         if entry.type in _REPEATED_ALWAYS:
             timeouts.add(waiting.get(message.completion_id) if command.continues else None)
         elif entry.type == T.SIGNAL_NOTIFICATION:
-            if keeps_awakeables and message.signal_idx >= FIRST_AWAKEABLE:
-                entries.append(entry)  # only an awakeable of the retained part has this number
+            # Only an awakeable of the retained part has this number.
+            is_kept_awakeable = keeps_awakeables and message.signal_idx >= FIRST_AWAKEABLE
+            if is_kept_awakeable or (keeps_signals and message.signal_idx != CANCEL_SIGNAL):
+                entries.append(entry)
         elif entry.type in repeated_if_failed and message.HasField("failure"):
             continue
         elif waiting.pop(message.completion_id, None) is not None:

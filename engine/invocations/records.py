@@ -14,12 +14,15 @@ from perdure.engine.invocations.transition_types import (
     RerunHandover,
     Termination,
 )
+from perdure.engine.tables.calls import FIRST_FAILURE, FirstFailure
 from perdure.engine.tables.invocations import (
     Completed,
+    Failure,
     InvocationOutcome,
     Source,
     SourceKind,
     Status,
+    continued_at_ms,
     outcome_key,
     result_bytes,
     split_status_key,
@@ -57,17 +60,24 @@ def supersede_record(rerun: RerunHandover) -> None:
     """Makes a rerun supersede the original invocation, if the original has completed.
 
     A rerun that reuses the id replaces the original, whose row and result are deleted. Otherwise,
-    the original is kept and linked to the rerun. Either way, the rerun gets its own source,
-    creation time and retention periods.
+    the original is kept and linked to the rerun. Either way, the rerun gets its own retention
+    periods. It also gets its own source and creation time, unless it keeps its identity.
     """
     context, row, command = rerun.context, rerun.row, rerun.command
     if not isinstance(row, Completed):
         return
+    rerun.set_spec(
+        completion_retention_ms=command.completion_retention_ms,
+        journal_retention_ms=command.journal_retention_ms,
+    )
     is_replaced = rerun.new_id == rerun.id
     if is_replaced:
+        _update_first_failure(rerun, row)
         _delete(context.store, rerun.id, row)
     else:
         context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
+    if rerun.keeps_identity:
+        return
     is_awaited = row.spec.sink is not None and not row.spec.source.is_cleanup
     if is_replaced and is_awaited and context.store.apply_version >= RETRY_FACTS:
         rerun.set_prefix(was_awaited=True)
@@ -77,9 +87,18 @@ def supersede_record(rerun: RerunHandover) -> None:
         source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
         created_at_ms=context.now_ms,
         execute_at_ms=0,
-        completion_retention_ms=command.completion_retention_ms,
-        journal_retention_ms=command.journal_retention_ms,
     )
+
+
+def _update_first_failure(rerun: RerunHandover, replaced: Completed) -> None:
+    """Remembers how a continued invocation first failed, until another kind of rerun follows."""
+    store, has_continued = rerun.context.store, continued_at_ms(replaced.spec) > 0
+    if not rerun.keeps_identity:
+        if has_continued:
+            store.calls.delete(rerun.id, FIRST_FAILURE)
+    elif not has_continued and isinstance(result := store.results.get(rerun.id), Failure):
+        failure = FirstFailure(replaced.completed_at_ms, result.code, result.message)
+        store.calls.put(rerun.id, FIRST_FAILURE, failure, len(result.message))
 
 
 def delete_record(removal: Removal) -> None:

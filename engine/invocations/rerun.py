@@ -1,6 +1,8 @@
 """Reruns an invocation from a given command, retaining the earlier journal entries.
 
 - An unfinished invocation is rerun under its own id, and keeps its callers, lock and unique key.
+- An invocation that continues from its failure *keeps its identity*: its id, source, caller,
+  idempotency key and signals. Before apply version 12, it was rerun like any completed one.
 - A completed workflow is also rerun under its own id, and the rerun replaces the original.
 - Any other completed invocation is rerun under a new id.
 
@@ -10,7 +12,7 @@ a restart can retain only commands that have a result.
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, OperatorResult
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import KEPT_IDENTITY, LIFECYCLE
 from perdure.engine.commands.commands import Rerun, Restart
 from perdure.engine.invocations import legacy
 from perdure.engine.invocations.kept_entries import (
@@ -60,7 +62,7 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     if (obstacle := _find_obstacle(context, command, row)) is not None:
         return obstacle
     journal = [entry for _, entry in context.store.journal.scan(command.id)]
-    entries, pending = retain(context, journal, command)
+    entries, pending = retain(context, journal, command, _keeps_identity(context, command))
     if isinstance(row, Completed) and has_unknown_callee(entries, pending):
         return OperatorResult.NOT_RESTARTABLE
     if isinstance(row, Completed) and context.store.apply_version < LIFECYCLE:
@@ -110,18 +112,23 @@ def _find_obstacle(
 ) -> OperatorResult | None:
     if not 0 < command.cut <= row.progress.journal_length:
         return OperatorResult.JOURNAL_TOO_SHORT
-    if command.interrupts or row.spec.target.kind == HandlerKind.WORKFLOW_RUN:
+    is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if command.interrupts or is_workflow or _keeps_identity(context, command):
         has_valid_id = command.new_id == command.id
     else:
         has_valid_id = context.store.invocations.get(command.new_id) is None
     if not has_valid_id:
         return OperatorResult.NOT_RESTARTABLE
-    is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
     if is_workflow and (
         is_superseded(context.store, command.id, row.spec) or is_reserved(context.store, row.spec)
     ):
         return OperatorResult.SUPERSEDED
     return OperatorResult.KEY_HELD if is_key_contested(context, row) else None
+
+
+def _keeps_identity(context: ApplyContext, command: Rerun) -> bool:
+    is_in_place = command.continues and command.new_id == command.id and not command.interrupts
+    return is_in_place and context.store.apply_version >= KEPT_IDENTITY
 
 
 def _as_rerun(command: Restart, row: Completed) -> Rerun:
@@ -157,4 +164,5 @@ def _hand_over(
         last_completion=max((id for entry in commands for id in completion_ids(entry)), default=0),
         pending=pending,
         attaches_to_workflows=True,
+        keeps_identity=_keeps_identity(context, command),
     )

@@ -16,7 +16,7 @@ from perdure.engine.commands.apply_version import (
     SEEDS_BY_TIME,
 )
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
-from perdure.engine.tables.invocations import Spec
+from perdure.engine.tables.invocations import Spec, first_run_of
 from perdure.proto import service_pb2 as pb
 from perdure.proto.runs import Retained, Run, StepOrigin
 
@@ -76,7 +76,10 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
         origin = rerun.run.step_origin or StepOrigin(format_invocation_id(rerun.id), rerun.run.seed)
     rerun.run = next_run(rerun.context, rerun.new_id, rerun.run, rerun.last_command)
     rerun.set_run(declared_input=rerun.command.declared_input, step_origin=origin)
-    rerun.set_run(keeps_callers=rerun.command.keeps_callers)
+    if rerun.keeps_identity:  # Its relation to any invocation that it repeats stays as it was.
+        rerun.set_prefix(first_run=first_run_of(rerun.row.spec))
+    else:
+        rerun.set_run(keeps_callers=rerun.command.keeps_callers)
     rerun.set_spec(random_seed=first_seed(rerun.run))
 
 

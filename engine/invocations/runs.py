@@ -27,6 +27,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     Started,
     Status,
+    continued_at_ms,
 )
 from perdure.engine.tables.journal import signal_suffix
 from perdure.proto.frames import MessageType, is_command
@@ -45,13 +46,18 @@ def inherited(
     functions in ``transitions.py`` may change them later.
     """
     was_awaited = row.spec.prefix is not None and row.spec.prefix.was_awaited
+    prefix = Prefix(
+        *(0, 0, pin, new_id, row.progress.host),
+        was_awaited=was_awaited,
+        continued_at_ms=continued_at_ms(row.spec),
+    )
     return {
         "context": context,
         "id": target,
         "row": row,
         "new_id": new_id,
         "spec": msgspec.structs.replace(row.spec, accepted_lsn=context.lsn),
-        "prefix": Prefix(0, 0, pin, new_id, row.progress.host, was_awaited=was_awaited),
+        "prefix": prefix,
         "run": run_of(target, row.spec),
         "has_attachers": row.progress.has_attachers and new_id == target,
         "cancellation": row.progress.cancellation,
@@ -97,9 +103,10 @@ def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
     commands = sum(is_command(entry.type) for entry in entries)
     handover.set_prefix(journal_length=len(entries), command_count=commands)
     handover.set_spec(prefix=handover.prefix, run=handover.run)
-    write_journal(context, target, entries, owns_children=is_unfinished)
     if isinstance(handover, ContinueHandover):
+        write_journal(context, target, entries, owns_children=True)
         return handover.spec
+    write_journal(context, target, entries, owns_children=is_unfinished or handover.keeps_identity)
     if handover.run.earlier_cancels:  # These signals are retained only for the replay.
         context.store.notifications.delete(target, signal_suffix(CANCEL_SIGNAL))
     pending = handover.pending

@@ -183,7 +183,11 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 def hand_over(rerun: RerunHandover) -> None:
     """Records a rerun, so that bulk retries can tell which work it repeats or supersedes."""
     context, store = rerun.context, rerun.context.store
-    if rerun.new_id == rerun.id:
+    if rerun.keeps_identity:  # It repeats no call, and still has its summary.
+        summary = find_summary(store, rerun.id)
+        if rerun.spec.unique and summary is not None and not summary.debounce_group:
+            _set_latest(context, rerun.id, rerun.spec.unique, summary.is_replacing)
+    elif rerun.new_id == rerun.id:
         _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
     elif rerun.spec.unique and not is_debounced(store, rerun.id):
         # The rerun becomes the latest invocation with this key.

@@ -73,6 +73,8 @@ class RerunHandover(Handover, kw_only=True):
     pending: list[Entry]
     # If true, calling a workflow that an earlier run started attaches to it instead of failing.
     attaches_to_workflows: bool
+    # If true, a failed invocation continues in place, and everything that refers to it stays valid.
+    keeps_identity: bool
 
 
 class Termination(msgspec.Struct):

@@ -103,7 +103,9 @@ def roll_back(rerun: RerunHandover) -> None:
     context, cut = rerun.context, rerun.command.cut
     group = context.object_of(rerun.spec)
     roll_back_state(context, rerun.id, group, rerun.journal, cut)
-    roll_back_promises(context, group, rerun.journal, cut, rerun.run.continued_lsn)
+    roll_back_promises(
+        context, group, rerun.journal, cut, rerun.run.continued_lsn, only_own=rerun.keeps_identity
+    )
 
 
 def drop_unless_retained(end: Termination) -> None:
@@ -189,7 +191,13 @@ def roll_back_state(
 
 
 def roll_back_promises(
-    context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
+    context: ApplyContext,
+    group: bytes,
+    journal: list[Entry],
+    cut: int,
+    continued_lsn: int,
+    *,
+    only_own: bool = False,
 ) -> None:
     """Resets the promises used in ``journal[cut:]``, the entries that a rerun discards.
 
@@ -198,6 +206,7 @@ def roll_back_promises(
     - It was completed before the command at ``cut`` was recorded.
     - An entry before ``cut`` also used it. A peek that found no result doesn't count.
     - It was completed before the last ``continue_as_new``, and so belongs to an earlier run.
+    - ``only_own`` is true, and somebody other than the run has completed it.
     """
     position = sum(is_command(entry.type) for entry in journal[:cut])
     is_kept: dict[str, bool] = {}
@@ -213,6 +222,8 @@ def roll_back_promises(
     for name, keeps in is_kept.items():
         promise = None if keeps else context.store.promises.get(group, text_suffix(name))
         if promise is None or promise.result is None or 0 < promise.position <= position:
+            continue
+        if only_own and promise.position:
             continue
         if not continued_lsn or promise.completed_lsn > continued_lsn:
             context.store.promises.delete(group, text_suffix(name))

@@ -26,7 +26,7 @@ from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, Release
 from perdure.engine.invocations.workflow_uses import begin_if_pending
 from perdure.engine.pools.queue_choice import has_retry_queue
 from perdure.engine.pools.rules import rule_of
-from perdure.engine.tables.invocations import Queued, SourceKind, Spec
+from perdure.engine.tables.invocations import Queued, SourceKind, Spec, continued_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
     RETRIES_SUFFIX,
@@ -56,9 +56,8 @@ def request_first_slot(
     assert flow is not None
     order = entry_order(store.ruleset, flow.pools)
     # Only a client's call can be rejected, and only if the current record is the one accepting it.
-    is_request = (
-        is_new and spec.accepted_lsn == context.lsn and spec.source.kind == SourceKind.INGRESS
-    )
+    is_accepting = is_new and spec.accepted_lsn == context.lsn and not continued_at_ms(spec)
+    is_request = is_accepting and spec.source.kind == SourceKind.INGRESS
     may_reject = is_request and any(
         (matched := rule_of(store.ruleset, pool)) is not None and matched[1].queue is not None
         for name in flow.pools

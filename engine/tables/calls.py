@@ -5,6 +5,7 @@
 | ``calls`` | id, ``SUMMARY`` | ``CallSummary`` of a unique, debounced or batched invocation |
 | | id, ``CALLER``, call ID or input number | ``HandlerCall`` |
 | | id, ``CLEANUP``, u32 number | ``AwaitedCleanup`` of a rerun that hasn't run yet |
+| | id, ``FIRST_FAILURE`` | ``FirstFailure`` of an invocation that has continued under its own id |
 | | id, ``REPEATED``, call ID | ``Mark``: a rerun of this workflow makes the call again |
 | | id, ``STARTER_LEFT`` | ``Mark``: the call that started the invocation has been withdrawn |
 | | id, ``OTHER_CALLERS`` | ``Mark``: an invocation with an idempotency key has had other callers |
@@ -24,6 +25,7 @@ from perdure.core.ids import InvocationId
 
 SUMMARY = b"a"
 CALLER = b"c"
+FIRST_FAILURE = b"f"
 CLAIM = b"k"
 STARTER_LEFT = b"l"
 OTHER_CALLERS = b"o"
@@ -133,6 +135,14 @@ class ExpiringKey(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False
     expires_at_ms: int
 
 
+class FirstFailure(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
+    """How an invocation had ended before it first continued, from apply version 12 onwards."""
+
+    at_ms: int
+    code: int
+    message: str
+
+
 CallRow = (
     CallSummary
     | HandlerCall
@@ -143,4 +153,5 @@ CallRow = (
     | SignalReceipt
     | SignalQueue
     | ExpiringKey
+    | FirstFailure
 )

@@ -239,6 +239,17 @@ class ChangedArguments(msgspec.Struct, frozen=True, array_like=True, gc=False):
     index: int | None
 
 
+class FirstRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The run whose work the current one continues, after one or more failures.
+
+    Continuing discards no step or call, so these runs count as one for their callers and callees.
+    """
+
+    accepted_lsn: int
+    # The number of commands that it had retained if it was a rerun, not counting the input.
+    kept_commands: int
+
+
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Describes the journal entries that a run starts with.
 
@@ -264,6 +275,11 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     saga_flag: SagaFlag | None = None
     # The mark that this run inherits.
     changed_arguments: ChangedArguments | None = None
+    # When the invocation last continued from a failure under its own id, or 0. If this is set,
+    # ``Spec.sink`` has received that failure, and expects no other result.
+    continued_at_ms: int = 0
+    # Set only if the current run is the one that has continued.
+    first_run: FirstRun | None = None
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -562,6 +578,29 @@ def modified_at_ms(row: Invocation) -> int:
             return row.completed_at_ms
         case _:
             return row.progress.modified_at_ms
+
+
+def continued_at_ms(spec: Spec) -> int:
+    """Returns when an invocation last continued from a failure under its own id, or 0."""
+    return spec.prefix.continued_at_ms if spec.prefix is not None else 0
+
+
+def due_at_ms(spec: Spec) -> int:
+    """Returns the time from which an invocation's duration and its wait to start are measured."""
+    return max(spec.created_at_ms, spec.execute_at_ms, continued_at_ms(spec))
+
+
+def waiting_sink(spec: Spec) -> CallerSink | None:
+    """Returns the address of an unfinished invocation's first caller, if it expects a result."""
+    return None if continued_at_ms(spec) else spec.sink
+
+
+def first_run_of(spec: Spec) -> FirstRun:
+    """Describes the current run or, if that continues from a failure, the run that began it."""
+    if spec.prefix is not None and spec.prefix.first_run is not None:
+        return spec.prefix.first_run
+    retained = spec.run.retained if spec.run is not None else ()
+    return FirstRun(spec.accepted_lsn, retained[-1].last_command if retained else 0)
 
 
 def saga_flag_of(row: Invocation) -> SagaFlag | None:

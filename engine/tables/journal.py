@@ -10,7 +10,8 @@ Every key starts with the id of the invocation that owns the journal.
 | | id, digest of a reusable workflow's key | how many times this run has started the workflow |
 | | id, id of a callee that is a workflow or has an idempotency key | 0 |
 | ``events`` | id, u32 number | a diagnostic ``Event``, such as a failed attempt |
-| ``late_awakeables`` | id, u32 number | a signal's ``Entry``, received after the invocation ended |
+| ``late_awakeables`` | id, u32 number | an awakeable's ``Entry``, received after the end |
+| | id, ``0xff``, LSN, u32 number | a named signal's ``Entry``, received after a failure |
 | ``awakeable_forwards`` | id, id of a rerun that inherited the awakeables | 0 |
 """
 

@@ -24,6 +24,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     Scheduled,
+    due_at_ms,
 )
 from perdure.engine.tables.keys import index_suffix, split_timer_key
 from perdure.engine.tables.partition_store import PartitionStore
@@ -177,8 +178,8 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
     """Summarizes a finished invocation for the history."""
     spec, row, at_ms = action.spec, store.invocations.get(action.id), store.time_ms
     assert spec is not None
-    due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
-    started_at_ms, pin = due_at_ms, None
+    due_ms = due_at_ms(spec)
+    started_at_ms, pin = due_ms, None
     if isinstance(row, Completed):  # The row may already have been deleted.
         started_at_ms, pin = row.progress.started_at_ms, row.progress.pin
     return EndedInvocation(
@@ -187,8 +188,8 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
         spec.target.handler,
         pin.deployment_id if pin is not None else "",
         at_ms,
-        max(at_ms - due_at_ms, 0),
-        max(started_at_ms - due_at_ms, 0),
+        max(at_ms - due_ms, 0),
+        max(started_at_ms - due_ms, 0),
         action.outcome is InvocationOutcome.FAILED,
         action.outcome is InvocationOutcome.SUCCEEDED,
     )

@@ -14,7 +14,14 @@ from perdure.core.errors import UnreadSignal
 from perdure.engine.invocations.await_tree import Arrival, evaluate_notification
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.attempt_history import EndedAttempt
-from perdure.engine.tables.invocations import Completed, Inboxed, Invocation, Queued, Scheduled
+from perdure.engine.tables.invocations import (
+    Completed,
+    Inboxed,
+    Invocation,
+    Queued,
+    Scheduled,
+    due_at_ms,
+)
 from perdure.engine.tables.journal import Entry, Event, EventKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, is_command
@@ -84,15 +91,14 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
     Waits within an attempt, such as calls and sleeps, count as part of the attempt's phase. Pass
     the result to ``with_waits`` to separate them.
     """
-    row, spec = course.row, course.row.spec
-    due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
+    row, due_ms = course.row, due_at_ms(course.row.spec)
     if isinstance(row, Scheduled):
         return []
     if isinstance(row, Inboxed):
-        return [Phase("turn", due_at_ms, course.now_ms)]
+        return [Phase("turn", due_ms, course.now_ms)]
     until_ms = row.completed_at_ms if isinstance(row, Completed) else course.now_ms
     at_ms, events = row.progress.started_at_ms, course.events
-    phases = [Phase("turn", due_at_ms, at_ms)]
+    phases = [Phase("turn", due_ms, at_ms)]
     if events and row.progress.event_count > len(events):
         at_ms = events[0].appended_at_ms  # Earlier events are no longer available.
     # This warning is stored like a failure, but its attempt continues.

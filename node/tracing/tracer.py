@@ -12,7 +12,14 @@ from perdure.core.entropy import Entropy
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import LABEL_METADATA
 from perdure.engine.outcomes import OUTCOME_NAMES
-from perdure.engine.tables.invocations import Failure, InvocationOutcome, Result, SourceKind, Spec
+from perdure.engine.tables.invocations import (
+    Failure,
+    InvocationOutcome,
+    Result,
+    SourceKind,
+    Spec,
+    continued_at_ms,
+)
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Route
@@ -174,7 +181,7 @@ class Tracer:
                 kind=SpanKind.INTERNAL,
                 context=context,
                 parent_id=parent_id,
-                start_ns=spec.created_at_ms * 1_000_000,
+                start_ns=(continued_at_ms(spec) or spec.created_at_ms) * 1_000_000,
                 end_ns=self.now_ns(),
                 attributes=attributes,
                 error=failure.message if failure is not None else None,

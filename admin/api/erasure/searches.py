@@ -29,6 +29,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     SourceKind,
     Spec,
+    waiting_sink,
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore, Rows
@@ -205,7 +206,7 @@ def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLi
         workflow=object_called_by(spec) if is_workflow_call and use is None else None,
         is_spared=label is not None and any(name == label[0] for name, _ in spec.labels),
         has_started=not isinstance(row, Scheduled | Inboxed),
-        is_awaited=(spec.sink is not None and not is_completed)
+        is_awaited=(waiting_sink(spec) is not None and not is_completed)
         or any(sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION for sink in sinks),
     )
     if spec.sink is not None:

@@ -6,6 +6,7 @@ from typing import cast
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
+from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.payload_response import RANGE, payload_response
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
@@ -14,6 +15,7 @@ from perdure.admin.api.invocations.attempt_reading import count_attempts, renumb
 from perdure.admin.api.invocations.definitions import find_definition
 from perdure.admin.api.invocations.entry_json import EntryDetail, entry_detail, payload_of
 from perdure.admin.api.invocations.invocation_json import (
+    FirstFailure,
     InvocationDetail,
     InvocationEvent,
     JournalEntry,
@@ -30,6 +32,7 @@ from perdure.core.limits import (
     PAYLOAD_SHOWN_BYTES_MAX,
 )
 from perdure.engine.invocations.shared_calls import find_joined
+from perdure.engine.tables import calls
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, Started
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.authenticator import check_permission
@@ -102,6 +105,8 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         invocation.attempt_count = attempt_count
     if reader.shows_progress(row) and (reports := read_saga_reports(row)):
         invocation.saga_reports = reports
+    if isinstance(first := store.calls.get(target, calls.FIRST_FAILURE), calls.FirstFailure):
+        invocation.first_failure = FirstFailure(format_time(first.at_ms), first.code, first.message)
     events = EncodedRows(_EVENTS_COUNT)
     for _, event in reversed(store.events.scan(target)[-_EVENTS_COUNT:]):
         if not events.is_full:

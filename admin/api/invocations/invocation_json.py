@@ -105,6 +105,14 @@ class Outcome(msgspec.Struct, kw_only=True):
     outcome: Given[OutcomeName] = UNSET
 
 
+class FirstFailure(msgspec.Struct):
+    """The time and error with which an invocation had ended, before it first continued."""
+
+    at: Time
+    code: Count
+    message: str
+
+
 class Invocation(msgspec.Struct, kw_only=True):
     """A summary of an invocation, as it appears in lists.
 
@@ -113,7 +121,9 @@ class Invocation(msgspec.Struct, kw_only=True):
     - `deadlocked_with` is an invocation that holds the lock that this one needs, and is itself
       waiting for this one.
     - `sticky_host` is the host that runs all attempts, if there is one.
-    - `rerun_as` is the ID of the invocation's latest rerun or retry.
+    - `rerun_as` is the ID of the invocation's latest rerun or retry, if that has another ID.
+    - `continued_at` is when the invocation last continued from a failure under its own ID.
+      Durations and waits are measured from then.
     - `has_incomplete_saga` is true if a compensation has failed or was skipped.
     """
 
@@ -155,6 +165,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     moved: Given[DeploymentMove] = UNSET
     rerun_as: Given[str] = UNSET
     has_incomplete_saga: Given[bool] = UNSET
+    continued_at: Given[Time] = UNSET
 
 
 class Invocations(msgspec.Struct, kw_only=True):
@@ -220,6 +231,7 @@ class InvocationDetail(Invocation, kw_only=True):
     - `program_source` is the file or module to pass to `perdure debug`, if it is known.
     - `saga_reports` describes the latest incomplete sagas. It requires the `read` permission.
     - `changed_arguments` is set if the handler has turned out not to be deterministic.
+    - `first_failure` is set if the invocation has continued from a failure under its own ID.
     """
 
     completion_retention_ms: Count
@@ -241,6 +253,7 @@ class InvocationDetail(Invocation, kw_only=True):
     program_source: Given[str] = UNSET
     saga_reports: Given[list[str]] = UNSET
     changed_arguments: Given[ChangedArguments] = UNSET
+    first_failure: Given[FirstFailure] = UNSET
 
 
 def summary(
@@ -273,6 +286,8 @@ def summary(
         sticky_host=spec.host or UNSET,
         has_incomplete_saga=invocations.saga_flag_of(row) is not None or UNSET,
     )
+    if continued_at_ms := invocations.continued_at_ms(spec):
+        invocation.continued_at = format_time(continued_at_ms)
     if not isinstance(row, Scheduled | Inboxed):
         _add_progress(invocation, row.progress)
         invocation.moved = move_of(row.progress, session)

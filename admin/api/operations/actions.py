@@ -50,7 +50,12 @@ from perdure.core.ids import (
 from perdure.core.left_out import PAUSE_ADVICE
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import OperatorResult
-from perdure.engine.commands.apply_version import LIFECYCLE, RERUNS_KEEP_CANCELLATION, RUNS
+from perdure.engine.commands.apply_version import (
+    KEPT_IDENTITY,
+    LIFECYCLE,
+    RERUNS_KEEP_CANCELLATION,
+    RUNS,
+)
 from perdure.engine.commands.commands import (
     Cancel,
     Command,
@@ -299,7 +304,7 @@ async def rerun(
     target: InvocationId,
     point: str | int | Cut,
     deployment: str,
-    is_retry: bool = False,
+    checked: Completed | None = None,
     input: bytes | None = None,
     may_interrupt: bool = False,
     force: bool = False,
@@ -309,7 +314,8 @@ async def rerun(
 
     Args:
         point: The step name or journal index to rerun from.
-        is_retry: If true, return None when the invocation has already been rerun.
+        checked: For a bulk retry, the run that it has found safe to repeat. If that has been rerun
+            or has continued in the meantime, the function returns None.
         input: A replacement for the original input.
         may_interrupt: Whether to allow an invocation that hasn't completed.
         force: Whether to disregard compensations that have failed or may yet run.
@@ -323,12 +329,13 @@ async def rerun(
     context.gateway.check_version(RUNS, "reruns and retries")
     text, key = format_invocation_id(target), partition_key_of(target)
     row = context.gateway.store(key).invocations.get(target)
+    is_retry = checked is not None
+    if checked is not None and row is not None and not _is_unchanged(row, checked):
+        return None
     if may_interrupt and isinstance(row, Started):
         context.gateway.check_version(LIFECYCLE, "reruns of unfinished invocations")
     else:
         row = _completed(row, text)
-        if is_retry and row.rerun_as is not None:
-            return None
     command = _make_rerun(context, target, row, point, deployment)
     command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
     if from_failure:
@@ -353,6 +360,11 @@ async def rerun(
         raise _rejection(target, "restart-as-new", outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(command.new_id))
     return command.new_id
+
+
+def _is_unchanged(row: Invocation, checked: Completed) -> bool:
+    is_latest = isinstance(row, Completed) and row.rerun_as is None
+    return is_latest and row.spec.accepted_lsn == checked.spec.accepted_lsn
 
 
 async def check_retry(
@@ -411,17 +423,20 @@ def _make_rerun(
         raise Conflict(f"no deployment serves {spec.target.handler_name()}: register one")
     declared = spec.run.declared_input if spec.run is not None else None
     new_id, interrupts = target, not isinstance(row, Completed)
-    if spec.target.kind != HandlerKind.WORKFLOW_RUN and not interrupts:
+    continues = isinstance(point, Cut)
+    keeps_identity = continues and context.gateway.store(key).apply_version >= KEPT_IDENTITY
+    if not (keeps_identity or interrupts or spec.target.kind == HandlerKind.WORKFLOW_RUN):
         new_id = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
+    has_key = keeps_identity and spec.idempotency_key is not None
     return Rerun(
         *(target, spec.accepted_lsn, new_id, cut, pin),
-        *route.effective.retention(spec.target.kind, False),
+        *route.effective.retention(spec.target.kind, has_key),
         declared_input=declared or route.declared_input(spec.created_at_ms),
         keeps_awakeables=serving.is_perdure_sdk,
         options=_current_options(context, target, spec, route),
         interrupts=interrupts,
         keeps_cancellation=stays_cancelled,
-        continues=isinstance(point, Cut),
+        continues=continues,
     )
 
 

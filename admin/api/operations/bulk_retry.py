@@ -87,6 +87,14 @@ class BulkRetry:
         self._selects_stopped = False
         # The objects with a call that is still compensating, which later calls must not overtake.
         self._held_locks: set[str] = set()
+        # The invocations that have had their turn. One that has kept its ID may have failed again
+        # by the time that its own batch comes up.
+        self._started: set[str] = set()
+
+    @property
+    def is_from_failure(self) -> bool:
+        """True if the invocations continue from their failure, instead of starting over."""
+        return self._options.from_failure
 
     async def run(self, ids: Sequence[str]) -> list[RetryVerdict]:
         """Retries one batch, and returns a verdict for each distinct ID."""
@@ -110,6 +118,8 @@ class BulkRetry:
             for each in positions:
                 if each.error:
                     verdicts.append(RetryVerdict(each.id, error=each.error))
+                elif each.id in self._started:
+                    verdicts.append(RetryVerdict(each.id, skip="retried"))
                 elif each.needs_caller and each.id in self._continued_by:
                     verdicts.append(self._leave_to_caller(each.id))
                 elif each.lock in self._held_locks:
@@ -211,6 +221,7 @@ class BulkRetry:
             due = [each for each in due if each.id in permitted]
         sagas = [each.id for each in due if each.is_saga]
         for verdict in await submit(self._context, sagas, replace(self._options, resumes=True)):
+            self._started.update(verdict.callee_ids)
             if verdict.run_id:
                 self._resumed[verdict.id] = verdict.run_id
             elif verdict.error:
@@ -230,6 +241,8 @@ class BulkRetry:
         by_run |= {each.id: each for each in await submit(self._context, permitted, options)}
         verdicts = [replace(by_run[run], id=id) for id, run in runs.items()]
         for verdict in verdicts:
+            if options.from_failure and not options.dry_run:
+                self._started.update(verdict.callee_ids, [verdict.id] if verdict.run_id else [])
             if verdict.skip == "compensating":
                 self._wanted.add(verdict.id)
             elif verdict.skip == "unfinished" and verdict.id in self._resumed:

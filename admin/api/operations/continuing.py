@@ -5,18 +5,19 @@ the caller's new run attaches to their reruns instead of receiving their old fai
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.operations.actions import check_retry, rerun
-from perdure.admin.api.operations.retry_decision import SKIP_REASONS
+from perdure.admin.api.operations.retry_decision import WarningCode
 from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
 from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.rerun_safety.rerun_points import Cut
 from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.engine.commands.apply_version import KEPT_IDENTITY
 from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of
 from perdure.node.invoker.protocol.rerun_state import has_stale_reads
 
@@ -53,8 +54,10 @@ async def continue_tree(
         include=tuple(each for each in options.include if each in _INHERITED),
         caller_path=(*options.caller_path, verdict.id),
     )
+    store = context.gateway.store(partition_key_of(target))
+    if store.apply_version >= KEPT_IDENTITY:  # Older nodes can't decode these warnings.
+        verdict = replace(verdict, warnings=(*verdict.warnings, *_warnings_of(point)))
     if row.spec.target.kind == HandlerKind.EXCLUSIVE:
-        store = context.gateway.store(partition_key_of(target))
         has_used_state = has_stale_reads(store, target, row.spec, is_claimed=True)
         verdict = replace(verdict, objects=((lock_of(row.spec).hex(), has_used_state),))
     if options.dry_run or (callees and not options.caller_path):  # Otherwise, this has been done.
@@ -74,14 +77,19 @@ async def continue_tree(
     lock = lock_of(row.spec) if row.spec.target.kind == HandlerKind.EXCLUSIVE else b""
     context.continuing_locks[lock] += 1
     try:
-        run = await rerun(
-            context, target, start, options.deployment, is_retry=True, from_failure=True
-        )
+        run = await rerun(context, target, start, options.deployment, row, from_failure=True)
     finally:
         context.continuing_locks[lock] -= 1
         if not context.continuing_locks[lock]:
             del context.continuing_locks[lock]
     return with_run(verdict, run)
+
+
+def _warnings_of(point: FailurePoint) -> Iterator[WarningCode]:
+    if point.restarts_saga:
+        yield "restarts_saga"
+    if point.has_unfinished_steps:
+        yield "unfinished_steps"
 
 
 def _has_stale_state(context: Context, target: InvocationId, row: Completed) -> bool:
@@ -122,7 +130,7 @@ def _explain_skip(callee: RetryVerdict) -> str:
         return callee.refusal
     if callee.skip == "compensating" and not callee.error:
         return ""
-    reason = callee.explain(SKIP_REASONS[callee.skip]) if callee.skip else callee.error
+    reason = callee.explain_skip(from_failure=True) if callee.skip else callee.error
     return reason.replace(callee.id, "it")  # so that a report can group them
 
 

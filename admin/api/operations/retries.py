@@ -198,7 +198,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         await check_retry(context, target, row, options.deployment)
         return verdict
     input = _input_without(store, target, [each.span for each in repeated if each.span])
-    run = await rerun(context, target, 0, options.deployment, is_retry=True, input=input)
+    run = await rerun(context, target, 0, options.deployment, row, input=input)
     return with_run(verdict, run)
 
 
@@ -282,7 +282,7 @@ async def _resume(
         return replace(verdict, skip="compensation_failed")
     if options.dry_run:
         return verdict
-    run = await rerun(context, target, saga.entry, options.deployment, is_retry=True)
+    run = await rerun(context, target, saga.entry, options.deployment, row)
     return with_run(verdict, run)
 
 

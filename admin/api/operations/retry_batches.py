@@ -32,7 +32,6 @@ from perdure.admin.api.operations.jobs import own_partition
 from perdure.admin.api.operations.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
-    SKIP_REASONS,
     WARNINGS,
     Includable,
 )
@@ -183,7 +182,7 @@ async def _retry(
         run = BulkRetry(
             context, deployment, body.include, viewer, dry_run=dry_run, from_failure=from_failure
         ).run
-    outcome = _report(await run([*ids]), dry_run)
+    outcome = _report(await run([*ids]), dry_run=dry_run, from_failure=from_failure)
     if body.has_more:
         serial = ulid(context.clock.now_ms(), context.entropy)
         outcome.cursor = f"{own_partition(context) or 0}_{serial:x}"
@@ -203,14 +202,14 @@ async def _forward(
     )
 
 
-def _report(verdicts: list[RetryVerdict], dry_run: bool) -> BatchRetries:
+def _report(verdicts: list[RetryVerdict], *, dry_run: bool, from_failure: bool) -> BatchRetries:
     outcome = RetryPreview([], [], []) if dry_run else BatchRetries([], [], [])
     for each in verdicts:
         id, code = each.id, each.skip
         if each.error:
             outcome.failed.append(FailedInvocation(id, each.error))
         elif code is not None:
-            reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
+            reason, include = each.explain_skip(from_failure=from_failure), INCLUDED_BY.get(code)
             outcome.skipped.append(
                 SkippedInvocation(id, reason, code, code in NEEDS_REVIEW, include)
             )

@@ -38,6 +38,8 @@ SkipCode = Literal[
 WarningCode = Literal[
     "handled",
     "newer_calls",
+    "restarts_saga",
+    "unfinished_steps",
     "compensates",
     "only_compensates",
     "uncompensated",
@@ -75,9 +77,19 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "state_changed": "the state that it used has changed, or its object is busy. Try again when "
     "the object is idle. Otherwise, use `perdure invocations rerun --from-step`, or start it over",
 }
+# The reasons whose advice is different when continuing from a failure.
+CONTINUING_SKIP_REASONS: dict[SkipCode, str] = SKIP_REASONS | {
+    "saga_succeeded": "a saga's block would run again, and another saga has succeeded. If that one "
+    "ended before the block began, its work is kept, and `--include saga_succeeded` is safe. If it "
+    "is inside the block or one of the block's calls, its work would be repeated",
+}
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
     "newer_calls": "its key has newer successful calls, whose changes the retry may overwrite",
+    "restarts_saga": "a saga's block runs again, with new idempotency keys and, except in a "
+    "workflow, a new ID. Work that the saga didn't undo is repeated, and signals and approvals "
+    "since the block began are lost",
+    "unfinished_steps": "a step without a result runs again, and may already have taken effect",
     "compensates": "a failed compensation is repeated first",
     "only_compensates": "only its failed compensation is repeated: check that it succeeds",
     "uncompensated": "its failed compensation can't be repeated safely: undo the remaining work",

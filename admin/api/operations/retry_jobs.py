@@ -17,7 +17,6 @@ from perdure.admin.api.operations.bulk_retry import BulkRetry
 from perdure.admin.api.operations.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
-    SKIP_REASONS,
     WARNINGS,
 )
 from perdure.admin.api.operations.retry_messages import RetryVerdict
@@ -80,7 +79,8 @@ class RetryJob:
                     Note(id, "skipped", advice[id], "unselected_caller", True, None, visible)
                 )
             elif code is not None:
-                reason, include = each.explain(SKIP_REASONS[code]), INCLUDED_BY.get(code)
+                reason = each.explain_skip(from_failure=self._retry.is_from_failure)
+                include = INCLUDED_BY.get(code)
                 notes.append(
                     Note(id, "skipped", reason, code, code in NEEDS_REVIEW, include, visible)
                 )

@@ -4,7 +4,13 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.api.operations.actions import LATEST
-from perdure.admin.api.operations.retry_decision import Includable, SkipCode, WarningCode
+from perdure.admin.api.operations.retry_decision import (
+    CONTINUING_SKIP_REASONS,
+    SKIP_REASONS,
+    Includable,
+    SkipCode,
+    WarningCode,
+)
 from perdure.admin.api.rerun_safety.compensations import Cleanup
 from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers
 from perdure.core.ids import InvocationId, format_invocation_id
@@ -58,8 +64,10 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     callee_ids: tuple[str, ...] = ()
     objects: tuple[tuple[str, bool], ...] = ()
 
-    def explain(self, reason: str) -> str:
-        """Adds the refusal, if there was one, to the general reason for a skip."""
+    def explain_skip(self, *, from_failure: bool) -> str:
+        """Returns the general reason for the skip, followed by the refusal if there was one."""
+        assert self.skip is not None
+        reason = (CONTINUING_SKIP_REASONS if from_failure else SKIP_REASONS)[self.skip]
         if self.skip == "callee_skipped":
             return f"{reason}. The call was skipped because {self.refusal}"
         return f"{reason}. The saga wasn't resumed: {self.refusal}" if self.refusal else reason

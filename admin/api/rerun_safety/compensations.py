@@ -15,7 +15,7 @@ from perdure.admin.api.rerun_safety.started_steps import has_started_step
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.notifications import output_ending
-from perdure.engine.tables.invocations import Completed, HandlerKind, Invocation
+from perdure.engine.tables.invocations import Completed, HandlerKind, Invocation, first_run_of
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -175,9 +175,11 @@ def is_cleanup_run(store: PartitionStore, id: InvocationId, row: Invocation) -> 
 
 
 def kept_commands(rerun: Invocation | None) -> int:
-    """Returns how many commands a rerun has retained, not counting the input."""
-    run = rerun.spec.run if rerun is not None else None
-    return run.retained[-1].last_command if run is not None and run.retained else 0
+    """Returns how many commands a rerun has retained, not counting the input.
+
+    Continuing under the same ID doesn't change this, because it repeats nothing.
+    """
+    return first_run_of(rerun.spec).kept_commands if rerun is not None else 0
 
 
 def _ending_of(store: PartitionStore, id: InvocationId, row: Invocation) -> Ending:

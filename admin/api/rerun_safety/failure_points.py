@@ -56,12 +56,14 @@ class FailurePoint(NamedTuple):
 
     If ``restarts_saga`` is true, ``cut`` is the start of a block that has been compensated.
     ``compensation`` is set if the run continues only to finish the compensation at that entry.
+    ``has_unfinished_steps`` is true if a step that will run again never recorded a result.
     """
 
     cut: int
     callees: tuple[InvocationId, ...] = ()
     restarts_saga: bool = False
     compensation: int = 0
+    has_unfinished_steps: bool = False
 
 
 class Obstacle(NamedTuple):
@@ -81,11 +83,14 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     work = {at: each for at, entry in enumerate(journal) if (each := _as_work(entry, traits))}
     awaited = {at: work[at].result_completion_id for at in work if journal[at].type in _AWAITED}
     awaited |= {at: each.result_completion_id for at, each in _read_attachments(journal).items()}
-    results = _read_results(journal)
-    last, undone = max(work, default=0), find_undone_span(journal)
+    results, cancels = _read_results(journal), _read_cancels(journal)
+    last, undone = max((*work, *cancels), default=0), find_undone_span(journal)
     if undone is not None and all(
         getattr(work[at], "undoes_from", 0) for at in work if at >= undone.stop
     ):
+        # The block would run again, but a send that precedes it would stay cancelled.
+        if any(0 < sent < undone.start <= at for at, sent in cancels.items()):
+            return Obstacle("went_on")
         return _restart_saga(journal, undone.start, awaited, results)
     failures = _find_failures(journal, awaited, results)
     cut = min((at for at in failures if at > last), default=None)
@@ -97,7 +102,11 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     pending = _find_pending(awaited, results, cut)
     if _may_have_run(journal, {awaited[at] for at in pending}):
         return Obstacle("at_most_once")
-    return _with_callees(journal, cut, pending)
+    callees = _find_callees(journal, pending)
+    if isinstance(callees, Obstacle):
+        return callees
+    steps = (awaited[at] for at in pending if journal[at].type == T.RUN_COMMAND)
+    return FailurePoint(cut, callees, has_unfinished_steps=any(id not in results for id in steps))
 
 
 def _as_work(entry: Entry, traits: HandlerTraits) -> Any:
@@ -108,7 +117,7 @@ def _as_work(entry: Entry, traits: HandlerTraits) -> Any:
     if entry.type == T.RUN_COMMAND:
         return None if _is_bookkeeping(message, traits) else message
     if entry.type == T.SEND_SIGNAL_COMMAND and message.idx == CANCEL_SIGNAL:
-        return None  # ``_with_callees`` deals with cancelled calls.
+        return None  # ``_read_cancels`` and ``_find_callees`` deal with these.
     return None if getattr(message, "service_name", "").startswith(BUILTIN_PREFIX) else message
 
 
@@ -119,6 +128,27 @@ def _is_bookkeeping(step: pb.RunCommandMessage, traits: HandlerTraits) -> bool:
         return False
     fields = UnknownFieldSet(step)
     return all(fields[at].field_number != USER_STEP_FIELD for at in range(len(fields)))
+
+
+def _read_cancels(journal: Sequence[Entry]) -> dict[int, int]:
+    """Returns the cancellations that count as work, which are all but those of awaited calls.
+
+    Each one's entry maps to the entry that sent its target, or to 0 if there is none.
+    """
+    targets = _read_cancelled_ids(journal)
+    calls = [*calls_in(journal)] if targets else []
+    awaited = {format_invocation_id(each.callee) for each in calls if not each.is_send}
+    sent = {format_invocation_id(each.callee): each.index for each in calls}
+    return {at: sent.get(id, 0) for at, id in targets.items() if id not in awaited}
+
+
+def _read_cancelled_ids(journal: Sequence[Entry]) -> dict[int, str]:
+    signals = (
+        (at, pb.SendSignalCommandMessage.FromString(entry.payload))
+        for at, entry in enumerate(journal)
+        if entry.type == T.SEND_SIGNAL_COMMAND
+    )
+    return {at: each.target_invocation_id for at, each in signals if each.idx == CANCEL_SIGNAL}
 
 
 def _read_results(journal: Sequence[Entry]) -> dict[int, _Result]:
@@ -175,10 +205,10 @@ def _may_have_run(journal: Sequence[Entry], ids: set[int]) -> bool:
     return has_started_step(marks)
 
 
-def _with_callees(journal: Sequence[Entry], cut: int, pending: set[int]) -> FailurePoint | Obstacle:
-    signals = (e.payload for e in journal if e.type == T.SEND_SIGNAL_COMMAND)
-    messages = map(pb.SendSignalCommandMessage.FromString, signals)
-    cancelled = {each.target_invocation_id for each in messages if each.idx == CANCEL_SIGNAL}
+def _find_callees(
+    journal: Sequence[Entry], pending: set[int]
+) -> tuple[InvocationId, ...] | Obstacle:
+    cancelled = set(_read_cancelled_ids(journal).values())
     attached = {
         each.invocation_id for at, each in _read_attachments(journal).items() if at in pending
     }
@@ -192,7 +222,7 @@ def _with_callees(journal: Sequence[Entry], cut: int, pending: set[int]) -> Fail
             return Obstacle("callee_skipped", "it was cancelled")
         if call.result is not None and call.result.failure.message == ALREADY_INVOKED.message:
             return Obstacle("callee_skipped", "it is a workflow that somebody else has started")
-    return FailurePoint(cut, tuple(dict.fromkeys(each.callee for each in calls)))
+    return tuple(dict.fromkeys(each.callee for each in calls))
 
 
 def _restart_saga(

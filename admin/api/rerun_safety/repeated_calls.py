@@ -39,6 +39,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     SourceKind,
+    first_run_of,
     origin_of,
 )
 from perdure.engine.tables.partition_store import PartitionStore
@@ -392,9 +393,14 @@ def _has_carried_on(store: PartitionStore, row: Invocation, query: _Query) -> bo
     if run is not None and run.continued_lsn > query.call.caller_lsn:
         return True
     if not isinstance(row, Completed):  # A rerun may not have reached the call yet.
-        return run is None or row.spec.accepted_lsn == query.call.caller_lsn
+        return run is None or _is_current_run(row, query.call.caller_lsn)
     runs = (row, *(each for _, each in _reruns(store, row)))
     return any(isinstance(each, Completed) and each.is_success for each in runs)
+
+
+def _is_current_run(row: Invocation, accepted_lsn: int) -> bool:
+    """Returns whether an LSN belongs to an invocation's latest run, or to one that it continues."""
+    return first_run_of(row.spec).accepted_lsn <= accepted_lsn <= row.spec.accepted_lsn
 
 
 def _is_called_off(store: PartitionStore, row: Invocation, query: _Query) -> bool:
@@ -468,7 +474,7 @@ def _command_number(
     """
     call, spec = query.call, row.spec
     if call.caller_lsn:
-        is_in_run = call.caller_lsn == spec.accepted_lsn
+        is_in_run = _is_current_run(row, call.caller_lsn)
     else:
         is_in_run = spec.run is None and spec.created_at_ms <= query.called_at_ms
     if is_in_run and not needs_number:

@@ -10,7 +10,7 @@ from typing import Any
 from perdure.core.ids import InvocationId
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.engine.objects import get_state
-from perdure.engine.tables.invocations import SourceKind, Spec, object_of
+from perdure.engine.tables.invocations import SourceKind, Spec, first_run_of, object_of
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
@@ -27,9 +27,9 @@ def add_changed_state(
     """Lists the replayed keys that others have changed, and adds the current values that fit."""
     if not _last_inherited(spec):
         return
-    replayed, latest = _read_values(store, id, spec)
-    for earlier in _earlier_runs(store, spec):
-        for key, value in _read_values(store, *earlier)[1].items():
+    replayed, latest = _read_values(store, id, _last_inherited(spec))[0], _Values()
+    for run_id, run in ((id, spec), *_earlier_runs(store, spec)):
+        for key, value in _read_values(store, run_id, _last_foreign(run))[1].items():
             latest.setdefault(key, value)
     sent = {*start.absent_state_keys, *(entry.key for entry in start.state_map)}
     group, size = object_of(spec), start.ByteSize()
@@ -53,21 +53,26 @@ def has_stale_reads(store: PartitionStore, id: InvocationId, spec: Spec, is_clai
 
     ``is_claimed`` is true if another call is about to lock the object.
     """
-    inherited, own = _read_values(store, id, spec)
+    inherited, own = _read_values(store, id, _last_inherited(spec))
     group, values = object_of(spec), inherited | own
     is_busy = is_claimed or store.locks.get(group) is not None
     return any(is_busy or get_state(store, group, key) != value for key, value in values.items())
 
 
 def _last_inherited(spec: Spec) -> int:
-    """Returns the number of the last command that was retained from another invocation, or 0."""
+    """Returns the number of the last command from before the object was last unlocked, or 0."""
     parts = spec.run.retained if spec.run is not None else ()
     return max((part.last_command for part in parts if part.invocation), default=0)
 
 
+def _last_foreign(spec: Spec) -> int:
+    """Returns the number of the last command that was retained from another invocation, or 0."""
+    return min(_last_inherited(spec), first_run_of(spec).kept_commands)
+
+
 def _earlier_runs(store: PartitionStore, spec: Spec) -> Iterator[tuple[InvocationId, Spec]]:
     """Yields the invocations that a rerun continues, newest first, while they are retained."""
-    while _last_inherited(spec) and spec.source.kind == SourceKind.RESTART:
+    while _last_foreign(spec) and spec.source.kind == SourceKind.RESTART:
         id = spec.source.invocation
         row = store.invocations.get(id) if id is not None else None
         # An idempotency key can give the id of an expired invocation to a later call.
@@ -77,12 +82,12 @@ def _earlier_runs(store: PartitionStore, spec: Spec) -> Iterator[tuple[Invocatio
         yield id, spec
 
 
-def _read_values(store: PartitionStore, id: InvocationId, spec: Spec) -> tuple[_Values, _Values]:
-    """Returns the last value that a run read or wrote for each key, as ``(inherited, own)``."""
+def _read_values(store: PartitionStore, id: InvocationId, cut: int) -> tuple[_Values, _Values]:
+    """Returns the last value read or written for each key, up to command ``cut`` and after it."""
     inherited: _Values = {}
     own: _Values = {}
     fetches: dict[int, bytes] = {}
-    number, cut = -1, _last_inherited(spec)
+    number = -1
     message: Any
     for _, entry in store.journal.scan(id):
         number += is_command(entry.type)

@@ -63,7 +63,7 @@ def _inherits_work(spec: Spec) -> bool:
 
     That is true after ``continue_as_new`` and after an interrupting rerun.
     """
-    if spec.run is None:
+    if spec.run is None or (spec.prefix is not None and spec.prefix.first_run is not None):
         return False
     if spec.source.kind != SourceKind.RESTART or spec.run.continued_lsn == spec.accepted_lsn:
         return True
