@@ -22,6 +22,8 @@ from perdure import (
     step,
     sync,
 )
+from perdure.admin.api.operations import retries
+from perdure.admin.api.operations.retry_messages import RetryOptions
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 shop = Service("ContinuedShop", elsewhere=True)
@@ -308,6 +310,45 @@ async def looped() -> None:
     results = [*await asyncio.gather(do("mail"), return_exceptions=True), await do("charge")]
     if any(results):
         raise TerminalError("an item failed")
+
+
+async def cancels_its_send() -> None:
+    delivery = job.using(delay=3600).send("deliver")
+    try:
+        await do("mail")
+    except TerminalError:
+        await delivery.cancel()
+        raise
+
+
+async def saga_cancels_its_send() -> None:
+    async with Saga() as saga:
+        saga.undo(job.using(delay=3600).send("deliver").cancel)
+        await do("mail")
+
+
+async def saga_cancels_an_earlier_send() -> None:
+    delivery = job.using(delay=3600).send("deliver")
+    await do("quote")
+    async with Saga() as saga:
+        saga.undo(delivery.cancel)
+        await do("mail")
+
+
+async def two_sagas() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "release")
+        await do("book")
+    await compensated()
+
+
+async def patient_once() -> None:
+    try:
+        await job("mail")
+    except TerminalError:
+        if len(keys["mail"]) > 1:  # stands for a deploy between the two failures
+            await asyncio.sleep(3600)
+        raise
 
 
 async def unsure() -> None:
@@ -610,6 +651,8 @@ def test_cancelled_saga_only_finishes_its_compensation(durable):
         ("beside_saga", "went_on"),
         ("one_object_twice", "callee_skipped"),
         ("looped", "went_on"),
+        ("cancels_its_send", "went_on"),
+        ("saga_cancels_an_earlier_send", "went_on"),
         ("unsure", "at_most_once"),
         ("two_calls", "callee_skipped"),
         ("workflow_in_saga", "callee_skipped"),
@@ -659,6 +702,109 @@ def test_stopping_a_continued_caller_stops_its_callees(durable, way, verb):
     durable.advance(hours=1)
     assert done == ["charge"]
     assert {*statuses(durable)} <= {"failed", "cancelled", "killed"}
+
+
+@pytest.mark.parametrize("way", ["plain", "call", "workflow", "keyed", "object_call"])
+def test_original_handles_reach_the_continued_runs(durable, way):
+    run = fail(durable, order, way)
+    ids = {each.id for each in durable.client.list()}
+    recover(durable)
+    assert run.result() is None
+    assert {each.id: each.status for each in durable.client.list()} == dict.fromkeys(
+        ids, "succeeded"
+    )
+    details = admin(durable, "GET", f"/perdure/invocations/{run.id}")
+    assert details["created_at"] <= details["first_failure"]["at"] < details["continued_at"]
+    assert ("no mail" in details["first_failure"]["message"], "rerun_as" in details) == (
+        True,
+        False,
+    )
+
+
+def test_idempotency_key_gets_the_continued_result(durable):
+    keyed_client = durable.client.using(idempotency_key="order-1")
+    keyed_client.send(order, "plain")
+    durable.advance(minutes=2)
+    recover(durable)
+    keyed_client.call(order, "plain")
+    assert done == ["charge", "mail"]
+
+
+def test_restarted_saga_gets_a_new_id_and_a_warning_under_its_caller(durable):
+    run = fail(durable, order, "compensated_call")
+    preview = durable.client.list(status="failed").retry(from_failure=True, dry_run=True)
+    assert [each.code for each in preview.warnings] == ["restarts_saga"]
+    recover(durable)
+    assert (run.result(), statuses(durable)) == (None, {"failed": 1, "succeeded": 2})
+
+
+@pytest.mark.parametrize(("way", "codes"), [("timed", ["unfinished_steps"]), ("plain", [])])
+def test_preview_warns_only_of_a_step_without_a_result(durable, way, codes):
+    if way == "timed":
+        outages.clear()
+        stalls.add("mail")
+    fail(durable, order, way)
+    preview = durable.client.list(status="failed").retry(from_failure=True, dry_run=True)
+    assert (preview.done, [each.code for each in preview.warnings]) == (1, codes)
+
+
+def test_send_that_a_saga_cancelled_is_made_again(durable):
+    fail(durable, order, "saga_cancels_its_send")
+    assert recover(durable).done == 1
+    durable.advance(hours=2)
+    assert done == ["mail", "deliver"]
+
+
+def test_advice_for_an_earlier_saga_leads_to_the_right_result(durable):
+    fail(durable, order, "two_sagas")
+    (skip,) = recover(durable).skips
+    assert (skip.code, "--from-failure" in skip.reason) == ("saga_succeeded", False)
+    assert "--include saga_succeeded" in skip.reason
+    durable.client.list(status="failed").retry(from_failure=True, include=["saga_succeeded"])
+    durable.advance(seconds=5)
+    assert done == ["book", "quote", "charge", "refund", "charge", "mail"]
+
+
+def test_call_that_fails_again_does_not_continue_twice_in_one_job(durable):
+    run = fail(durable, order, "call")
+    (callee,) = {each.id for each in durable.client.list()} - {run.id}
+    path = "/internal/invocations_batch_operations/continue"
+    first = admin(durable, "POST", path, {"invocation_ids": [run.id], "has_more": True})
+    durable.advance(seconds=5)
+    second = admin(durable, "POST", path, {"invocation_ids": [callee], "cursor": first["cursor"]})
+    assert [each["code"] for each in second["skipped"]] == ["retried"]
+    assert len(keys["mail"]) == 2
+
+
+def test_call_that_fails_again_is_left_alone_while_its_caller_handles_that(durable):
+    fail(durable, order, "patient_once")
+    continue_failed(durable)
+    assert statuses(durable)["failed"] == 1
+    assert [each.code for each in recover(durable).skips] == ["handled"]
+
+
+def test_simultaneous_retry_does_not_start_over_what_has_just_continued(durable, monkeypatch):
+    run = fail(durable, order, "plain")
+    outages.clear()
+    survey_repeated = retries._survey_repeated
+
+    async def continue_first(context, target, row, point):
+        if point is None:  # The other request finishes while this one is checking.
+            await retries.submit(context, [run.id], RetryOptions(from_failure=True))
+            await asyncio.sleep(0.1)
+        return await survey_repeated(context, target, row, point)
+
+    monkeypatch.setattr(retries, "_survey_repeated", continue_first)
+    assert durable.client.list(status="failed").retry().done == 0
+    durable.advance(seconds=5)
+    assert done == ["charge", "mail"]
+
+
+def test_rerun_of_an_object_call_that_has_continued_can_write(durable):
+    run = fail(durable, Account("a").bill)
+    recover(durable)
+    run.rerun(from_step="do#2").result()
+    assert done == ["charge", "mail", "mail"]
 
 
 def test_once_step_that_committed_before_it_failed_is_not_repeated(durable, tmp_path):

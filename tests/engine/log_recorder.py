@@ -56,6 +56,7 @@ _AS_WRITTEN = (
     "test_host_waits.py",
     "test_idempotent_signals.py",
     "test_incomplete_sagas.py",
+    "test_kept_identity.py",
     "test_late_starts.py",
     "test_lifecycle.py",
     "test_ownership.py",

@@ -27,6 +27,7 @@ from perdure.core.ids import (
 )
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
+    KEPT_IDENTITY,
     LABELS,
     ORDERED_DEBOUNCING,
     VERSIONS,
@@ -95,6 +96,7 @@ from perdure.engine.tables.ruleset import Rule, hook_key, rule_key
 from perdure.engine.tables.schedules import Definition, Overlap, RunCause, Times, schedule_key
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.timers import TimerKind
+from perdure.node.ingress.awakeables import make_signal
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
@@ -334,6 +336,7 @@ class History:
             *(kind(id) for kind in (Cancel, Kill, Pause, Resume, Resume, Purge, PurgeJournal)),
             Cancel(id, self.dice.choice([*CancelReason]), self.dice.random() < 0.5),
             Signal(id, 17, "", pb.NotificationMessage(signal_idx=17).SerializeToString(), False),
+            make_signal(id, "paid", True, b""),
             Erase(id, label_prefix("customer", "a"), "customer"),
             Erase(id, object_selector(object_of(row.spec)), ""),
         ]
@@ -355,7 +358,11 @@ class History:
         rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, 5000, 5000, **shared)
         rerun = replace(rerun, interrupts=kinds is Started)
         restart = Restart(id, fresh, cut - 1, None, 5000, 5000, **shared)
-        self._propose(partition_key_of(id), dice.choice((rerun, rerun, rerun, restart)))
+        in_place, store = rerun, self.harness.partition_for(id).store
+        if kinds is Completed and store.apply_version >= KEPT_IDENTITY:
+            is_called = row.spec.sink is not None
+            in_place = replace(rerun, new_id=id, continues=True, serves_caller=is_called)
+        self._propose(partition_key_of(id), dice.choice((rerun, rerun, in_place, restart)))
 
     def _wait(self) -> None:
         self.harness.advance(self.dice.randrange(400))

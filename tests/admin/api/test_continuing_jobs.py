@@ -35,7 +35,7 @@ def continue_as(node, id, *services):
 
 
 def read_result(node, id):
-    return node.ingress("GET", f"/restate/invocation/{node.describe(id)['rerun_as']}/attach").json()
+    return node.ingress("GET", f"/restate/invocation/{id}/attach").json()
 
 
 def test_handlers_of_another_sdk_continue(node):

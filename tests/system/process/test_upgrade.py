@@ -32,7 +32,7 @@ _NEWEST = max(ARCHIVES, key=_RELEASES.get)
 def _kinds(archive: Path) -> list[str]:
     chain = ["chain"] if _RELEASES[archive] >= [0, 8] else []
     chain += ["cluster-chain"] if _RELEASES[archive] >= [0, 10] else []
-    return ["node", "cluster", "sets", *chain, *(["split"] if archive == _NEWEST else [])]
+    return ["node", "cluster", "sets", *chain, *(["split", "held"] if archive == _NEWEST else [])]
 
 
 @pytest.mark.parametrize(
@@ -60,6 +60,9 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
         old, bucket = bucket, tmp_path / "split"
         where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
         perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
+    if kind == "held":
+        server.environment["PERDURE_HOLD_UPGRADE"] = "true"
+        kind = "node"
     if kind not in ("node", "cluster"):  # the restored node takes over the old destination
         folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
         perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags[:2])
@@ -125,6 +128,7 @@ async def _continue_again(server: ServerProcess) -> Any:
     response = await request(server.admin_port, "GET", "/perdure/invocations?handler=file")
     (latest,) = (row["id"] for row in response.json()["invocations"] if not row.get("rerun_as"))
     (run,) = await continue_from_failure(server.admin_port, [latest])
+    assert (run == latest) == ("PERDURE_HOLD_UPGRADE" not in server.environment)
     return (await request(server.ingress_port, "GET", f"/restate/invocation/{run}/attach")).json()
 
 
