@@ -34,6 +34,7 @@ from perdure.sdk.runtime.asyncio_internals import error_of
 from perdure.sdk.runtime.attempt_reports import send_handler_report
 from perdure.sdk.runtime.cancellation import Cancellation
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
+from perdure.sdk.runtime.failure_wait import FailureWait
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -124,6 +125,7 @@ class HandlerAttempt:
     history = b""  # identifies the values received so far, in order, except for volatile ones
     signals_digest = b""  # covers the signals, awakeables and promises received so far
     volatile_digest = b""  # covers the values that a retry may not see again
+    failure_wait: FailureWait | None = None  # the handler has failed, but steps are still running
     _reporter: StepReporter | None = None
     _has_yielded = False  # the loop is paused between two slices of a replay
     _awaits_sagas = False  # the handler has ended, but its sagas have yet to compensate
@@ -181,6 +183,14 @@ class HandlerAttempt:
     @property
     def is_over(self) -> bool:
         return self.journal.is_ended
+
+    @property
+    def is_ending(self) -> bool:
+        """True if the attempt is over, or is only waiting to record the results of running steps.
+
+        A step can then no longer be retried, pause the invocation or end the attempt.
+        """
+        return self.journal.is_ended or self.failure_wait is not None
 
     @property
     def is_failing(self) -> bool:
@@ -295,7 +305,7 @@ class HandlerAttempt:
         during backpressure, and while a cancelled step is still running.
         """
         is_busy = self.loop.is_paused or self._is_writing_paused or self.steps.are_stopping
-        return self._task is not None and not (is_busy or self.is_over)
+        return self._task is not None and not (is_busy or self.is_ending)
 
     def end_recalled(self) -> None:
         """Ends the attempt without a failure, so that the server can move it to another worker.
@@ -317,7 +327,10 @@ class HandlerAttempt:
             self._reporter.on_step_ended()
         if self._is_driving:
             return
-        if self.journal.is_input_closed:
+        if self.failure_wait is not None:
+            self.failure_wait.on_result()
+            self.drive()
+        elif self.journal.is_input_closed:
             self.drive()  # it may be able to suspend now
         else:
             self._begin_steps()  # some may have been waiting for this one to finish
@@ -336,10 +349,18 @@ class HandlerAttempt:
         The server retries the invocation later. A ``PauseForPeople`` error pauses the invocation
         instead.
         """
+        if self.failure_wait is not None:
+            self.give_up_step(completion)
+            return
         wake_up = encode_wake_up(self)
         if self.steps.fail(completion):
             self._fail(encode_error(error, self.payloads, delay_s, command) + wake_up)
             self.flush()
+
+    def give_up_step(self, completion: int) -> None:
+        """Stops a failed handler from waiting for a step that has ended without a result."""
+        if self.failure_wait is not None and self.steps.fail(completion):
+            self.drive()
 
     @_event
     def on_step_error(self, error: BaseException) -> None:
@@ -379,7 +400,7 @@ class HandlerAttempt:
         if self._is_writing_paused or self.steps.are_being_recorded:
             return False  # the server already knows that the handler is waiting for it
         # The handler has no task until the journal is complete and earlier steps have stopped.
-        if self.is_over or self._task is None:
+        if self.is_ending or self._task is None:
             return False
         if self.loop.is_paused:
             return True  # only traffic restarts these checks, and a replay may cause none
@@ -657,6 +678,8 @@ class HandlerAttempt:
         """Starts pending steps, and returns True if there were any. Quick steps finish inline."""
         if not self.runs_steps or self._is_writing_paused or self.steps.are_stopping:
             return False
+        if self.failure_wait is not None:
+            return False
         if self.run.next_declaration is not None and not self._awaits_sagas:
             return False  # the run is ending
         self._is_driving = True  # so that a step that finishes inline doesn't re-enter this method
@@ -704,7 +727,7 @@ class HandlerAttempt:
                 if self.runs_steps and self.run.find_blocking_appends(self.journal):
                     # Deliver nothing while waiting, so that signals are left for the next run.
                     self.steps.stop_all()
-                else:
+                elif not (self.steps.running_count and self._wait_for_steps(self._task)):
                     self._finish(self._task)
                 return
             if self.defaults is not None:
@@ -792,6 +815,23 @@ class HandlerAttempt:
             cancel_unfinished_calls(self, task)
         return not self.unsent_cancels
 
+    def _wait_for_steps(self, task: "asyncio.Task[bytes]") -> bool:
+        """Holds back a terminal error while steps are running. Returns False if it is due now.
+
+        Nothing is delivered in the meantime, so the handler's other tasks get no further.
+        """
+        if self.cancellation.is_requested or self.run.next_declaration is not None:
+            return False
+        if self.failure_wait is None:
+            outer = self.loop.outer
+            if outer is None or task.cancelled() or not isinstance(task.exception(), TerminalError):
+                return False
+            with self.loop.hidden():
+                self.failure_wait = FailureWait(outer, self.drive)
+                self.steps.drop_waiting()
+        is_due = self.failure_wait.is_expired or self.journal.has_cancel()
+        return self.steps.running_count > 0 and not is_due
+
     def _finish(self, task: "asyncio.Task[bytes]") -> None:
         output = make_output(self, task)
         if isinstance(output, BaseException):
@@ -866,6 +906,9 @@ class HandlerAttempt:
 
         If a synchronous handler's thread is still running, ``resume`` does this later.
         """
+        if self.failure_wait is not None:
+            self.failure_wait.close()
+            self.failure_wait = None
         if self.observer is not None:
             self.observer.on_halt(self._task)
             return

@@ -199,6 +199,11 @@ class RetryDelays:
             self._is_update_due = True
             self._loop.call_soon_threadsafe(self._update)
 
+    @property
+    def completions(self) -> list[int]:
+        """The completion IDs of the steps that are waiting here."""
+        return [step.completion for step in self._errors]
+
     def close(self) -> None:
         """Stops all steps that are waiting for a retry.
 

@@ -215,6 +215,15 @@ class StepTable:
         for completion in [*self.live.steps] if self.live is not None else ():
             self.drop(completion)
 
+    def drop_waiting(self) -> None:
+        """Drops the steps that are waiting for a retry, or for the server to confirm a start."""
+        if self._marks is not None:
+            self._marks.close()
+        if self.delays is not None:
+            for completion in self.delays.completions:
+                self._running.pop(completion, None)
+            self.delays.close()
+
     def end(self, completion: int, result: bytes | Failure) -> bool:
         """Queues a step's result for the server.
 

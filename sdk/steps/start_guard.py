@@ -73,14 +73,15 @@ class StartGuard:
         ``current`` returns the invocation's attempt, which changes if another one adopts the step.
         """
         while not self.has_start:
-            if (handler_attempt := current()).is_over:
+            if (handler_attempt := current()).is_ending:
                 return Refusal.UNCONFIRMED
             if (refusal := self.check(handler_attempt)) is not None:
                 return refusal
             if self._state is _State.RESERVED or await self._propose_start(handler_attempt):
                 break
-            if not handler_attempt.is_over:  # only its request has ended
-                kind = MarkKind.CLEARED if handler_attempt.is_draining else MarkKind.DEFERRED
+            if not handler_attempt.is_over:  # only its request has ended, or its handler has failed
+                is_leaving = handler_attempt.is_draining or handler_attempt.is_ending
+                kind = MarkKind.CLEARED if is_leaving else MarkKind.DEFERRED
                 self._write(handler_attempt, kind)
                 return Refusal.UNCONFIRMED
         self._state = _State.CALLED

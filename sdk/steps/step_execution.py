@@ -464,6 +464,7 @@ class StepExecution:
             self.keep()
         elif outcome is None:
             self.forget()
+            self._handler_attempt.give_up_step(self.completion)
         else:
             self._send(outcome)
 
@@ -540,7 +541,7 @@ class StepExecution:
     async def _on_refusal(self, refusal: Refusal) -> Failure | None:
         handler_attempt = self._handler_attempt
         match refusal:
-            case Refusal.HANDLER_PAUSED if not handler_attempt.is_over:
+            case Refusal.HANDLER_PAUSED if not handler_attempt.is_ending:
                 await delays_of(handler_attempt).hold(self)
             case Refusal.OUTCOME_UNKNOWN:
                 error = lose_outcome(self.name, None)
@@ -550,7 +551,7 @@ class StepExecution:
                 reason = ask_for_server(self.name)
                 log_fault(handler_attempt.description, reason)
                 await self._pause(reason)
-            case Refusal.UNCONFIRMED if not handler_attempt.is_over:
+            case Refusal.UNCONFIRMED if not handler_attempt.is_ending:
                 assert self._guard is not None, "it has refused"
                 await delays_of(handler_attempt).defer(
                     self, partial(self._guard.hand_over, handler_attempt)
@@ -558,7 +559,7 @@ class StepExecution:
         return None
 
     async def _pause(self, reason: BaseException) -> None:
-        if not self._handler_attempt.is_over:
+        if not self._handler_attempt.is_ending:
             await delays_of(self._handler_attempt).pause(self, reason)
 
     def _decide(self, error: BaseException, is_inconclusive: bool) -> Decision:
@@ -621,15 +622,16 @@ class StepExecution:
         assert self._live is not None, "the step has started"
         await shutdown.wait_for_other_steps(self, self._live)
         self.forget()
-        self._handler_attempt.stop()
+        if self._handler_attempt.failure_wait is None:
+            self._handler_attempt.stop()
 
     async def _back_off(self, error: BaseException | None, wait_s: float = 0) -> bool:
-        """Waits until the step may be retried. Returns False if the invocation's attempt has ended.
+        """Waits until the step may be retried. Returns False if the invocation's attempt is ending.
 
         ``error`` is None if the step failed in an earlier attempt of the invocation.
         """
         handler_attempt = self._handler_attempt
-        if handler_attempt.is_over:
+        if handler_attempt.is_ending:
             return False
         if error is not None:
             self._failure_at_ms = report_persistent_failure(
@@ -639,7 +641,7 @@ class StepExecution:
         self._retried_at_ms = handler_attempt.clock.now_ms()
         if error is not None and handler_attempt.slots is not None:
             handler_attempt.slots.note_retry(self.call.runner is Runner.THREAD)
-        return not handler_attempt.is_over
+        return not handler_attempt.is_ending
 
     @property
     def _fails_by_crashing(self) -> bool:

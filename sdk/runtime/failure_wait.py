@@ -1,0 +1,39 @@
+"""Limits how long a failed handler waits for the steps that it has left running.
+
+Those steps run to their end in any case. If their results weren't recorded, they would run again
+when the invocation is continued.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+# The wait ends after this long without a result. That covers a typical request to another service,
+# and is all that an endless step costs the handler's caller.
+FAILURE_QUIET_MS = 2_000
+# Steps that queue for a slot can keep producing results, while the caller waits and an object stays
+# locked.
+FAILURE_WAIT_MS_MAX = 10_000
+
+
+class FailureWait:
+    """Calls ``on_expired`` when either limit is reached, unless it has been closed."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_expired: Callable[[], None]) -> None:
+        self.is_expired = False
+        self._loop = loop
+        self._on_expired = on_expired
+        self._quiet_timer = loop.call_later(FAILURE_QUIET_MS / 1000, self._expire)
+        self._total_timer = loop.call_later(FAILURE_WAIT_MS_MAX / 1000, self._expire)
+
+    def on_result(self) -> None:
+        """Gives the remaining steps more time, because one has just finished."""
+        self._quiet_timer.cancel()
+        self._quiet_timer = self._loop.call_later(FAILURE_QUIET_MS / 1000, self._expire)
+
+    def close(self) -> None:
+        self._quiet_timer.cancel()
+        self._total_timer.cancel()
+
+    def _expire(self) -> None:
+        self.is_expired = True
+        self._on_expired()
