@@ -135,6 +135,113 @@ def test_handler_gives_up_after_its_attempts(durable: Durable, open_guide: Open)
     assert len(refunds.calls) == 5
 
 
+# --- Reruns ---------------------------------------------------------------------------------------
+
+
+class Mailer:
+    """A mail server that is down until a test brings it back."""
+
+    def __init__(self) -> None:
+        self.is_up = False
+        self.attempts = 0
+
+    async def send(self, order_id: str) -> None:
+        self.attempts += 1
+        if not self.is_up:
+            raise ConnectionError("connection refused")
+
+
+def continue_failed(durable: Durable) -> None:
+    assert durable.client.list(status="failed").retry(from_failure=True).done == 1
+
+
+@pytest.mark.slow
+def test_last_attempt_pauses_without_cleanup(durable: Durable, open_guide: Open) -> None:
+    guide, mailer = open_guide("reruns.md"), Mailer()
+    guide.run("is_last_attempt", mailer=mailer)
+    calls = guide.add_steps("refund")
+
+    @guide.shop.handler
+    async def invoice() -> str:
+        async with perdure.Saga() as saga:
+            saga.undo(guide.refund)
+            await guide.send_invoice("order-1")
+        return "sent"
+
+    durable.serve(guide.shop)
+    invocation = durable.client.send(invoice)
+    durable.advance(seconds=60)
+    assert [each.status for each in durable.client.list()] == ["paused"]
+    assert mailer.attempts == 5
+    mailer.is_up = True
+    invocation.resume()
+    assert (invocation.result(), mailer.attempts, calls) == ("sent", 6, [])
+
+
+def test_continued_fan_out_repeats_only_its_failures(durable: Durable, open_guide: Open) -> None:
+    guide, sent, rejected = open_guide("reruns.md"), list[str](), {"ada"}
+
+    @step
+    async def send_mail(address: str) -> None:
+        if address in rejected:
+            raise TerminalError("no such mailbox")
+        sent.append(address)
+
+    guide.run("return_exceptions=True", send_mail=send_mail)
+    durable.serve(guide.shop)
+    invocation = durable.client.send(guide.send_newsletter, ["ada", "bob", "eve"])
+    with pytest.raises(TerminalError, match="no such mailbox"):
+        invocation.result()
+    rejected.clear()
+    continue_failed(durable)
+    invocation.result()
+    assert sorted(sent) == ["ada", "bob", "eve"]
+
+
+def test_compensated_block_runs_again_under_a_new_id(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("reruns.md")
+    calls = guide.add_steps("charge", "refund", "ship")
+    guide.run("saga.undo(refund")
+    durable.serve(guide.shop)
+    durable.stub(guide.ship, fails=[TerminalError("no courier")])
+    with pytest.raises(TerminalError, match="no courier"):
+        durable.client.call(guide.order, "order-1")
+    continue_failed(durable)
+    durable.advance(seconds=5)
+    assert calls == ["charge", "refund", "charge"]
+    assert len({each.id for each in durable.client.list()}) == 2
+
+
+@pytest.mark.warns("paid")
+def test_continued_invocation_keeps_its_id_and_signals(durable: Durable, open_guide: Open) -> None:
+    guide = open_guide("reruns.md")
+    guide.add_steps("remind")
+
+    @guide.shop.handler
+    async def collect() -> list[int]:
+        await perdure.signal("due", bool)
+        await guide.remind()
+        return [await perdure.signal("paid", int) for _ in range(3)]
+
+    @guide.shop.handler
+    async def pay(id: str) -> None:
+        await perdure.running(id).signal("paid", 2)
+
+    durable.serve(guide.shop)
+    durable.stub(guide.remind, fails=[TerminalError("no mail")])
+    invocation = durable.client.send(collect)
+    invocation.signal("paid", 1)
+    invocation.signal("due", True)
+    with pytest.raises(TerminalError, match="no mail"):
+        invocation.result()
+    durable.client.call(pay, invocation.id)
+    with pytest.raises(TerminalError, match="has completed"):
+        invocation.signal("paid", 0)
+    continue_failed(durable)
+    invocation.signal("paid", 3)
+    assert invocation.result() == [1, 2, 3]
+
+
 # --- Timers, signals and approvals ----------------------------------------------------------------
 
 
