@@ -45,6 +45,27 @@ def test_a_failure_inside_calls_repeats_no_booking(target: t.Target) -> None:
     assert (report.cases[CONTINUED], report.cases[CALLEES]) == (1, 2)
 
 
+@pytest.mark.parametrize("target", TARGETS)
+def test_a_caller_learns_that_its_continued_call_was_killed(target: t.Target) -> None:
+    report = play(t.Call(2, (BUG,), target), during=(s.Manage("kill", 2, True, after=0.5),))
+    assert report.cases["cancellations-reach-continued-runs"]
+    assert report.cases["continuing-repeats-the-failure"]
+
+
+@pytest.mark.parametrize(("seconds", "attempts"), [((2.5, 4, 5.5), 3), ((2.5, 5), 3), ((5,), 2)])
+def test_a_failing_handler_waits_only_while_results_arrive(seconds, attempts: int) -> None:
+    bookings = (t.Book(3 + index, t.Step(each)) for index, each in enumerate(seconds))
+    report = play(t.Gather(2, (BUG, *bookings)))
+    assert sum(work.action == "book" for work in report.ledger.work) == attempts
+
+
+def test_a_continued_refund_call_gets_new_attempts_with_the_same_key() -> None:
+    booking = t.Book(3, refund=t.Step(failure="broken"), refunds_by_call=True)
+    report = play(t.Saga(2, (booking, BUG)))
+    first, second = (work for work in report.ledger.work if work.action == "refund")
+    assert (first.key, first.invocation) == (second.key, second.invocation)
+
+
 def test_only_the_block_of_a_compensated_saga_runs_again() -> None:
     report = play(t.Book(2), t.Saga(3, (t.Book(4), BUG)))
     assert list_effects(report) == ["book 1.2", "book 1.3.4", "refund 1.3.4", "book 1.3.4"]

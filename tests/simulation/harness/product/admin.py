@@ -60,6 +60,7 @@ def _to_record(row: dict[str, Any], origin_ms: int) -> Record:
         at_ms = round(datetime.fromisoformat(row[name]).timestamp() * 1000)
         return (at_ms - origin_ms) / 1000
 
+    has_continued = "continued_at" in row
     return Record(
         id=row["id"],
         handler=row["target"],
@@ -67,10 +68,11 @@ def _to_record(row: dict[str, Any], origin_ms: int) -> Record:
         outcome=row["reason"]["code"] if "completed_at" in row else None,
         reason=row["reason"]["short"],
         cancel_reason=row.get("cancel_reason"),
-        is_rerun=row["invoked_by"] == "restart_as_new",
+        is_rerun=has_continued or row["invoked_by"] == "restart_as_new",
         labels=row.get("labels", {}),
-        created=time("created_at"),
+        created=time("continued_at" if has_continued else "created_at"),
         completed=time("completed_at"),
         deadline=time("deadline_at"),
         has_incomplete_saga=row.get("has_incomplete_saga", False),
+        has_continued=has_continued,
     )

@@ -107,7 +107,10 @@ class Execution:
 
 
 class Record(NamedTuple):
-    """An invocation as the admin API lists it. ``outcome`` is None until it has completed."""
+    """An invocation as the admin API lists it. ``outcome`` is None until it has completed.
+
+    If it has continued from a failure, it counts as a rerun that was ``created`` at that time.
+    """
 
     id: str
     handler: str
@@ -121,6 +124,7 @@ class Record(NamedTuple):
     completed: float
     deadline: float
     has_incomplete_saga: bool = False
+    has_continued: bool = False
 
 
 @dataclass

@@ -39,7 +39,9 @@ def failed_refunds_are_visible(history: History) -> Verdicts:
     reported = {id for note in notes for id in note.ids}
     for booking in history.world.bookings():
         run = _find_debtor(history, booking) if booking.refunded == inf else None
-        if run and (result := results.get(run.invocation)) and history.outcome(run) == "failed":
+        if not run or history.records[run.invocation].outcome != "failed":
+            continue  # If it has continued and succeeded, only its flag remains.
+        if (result := results.get(run.invocation)) and history.outcome(run) == "failed":
             is_reported = result.status == 409 and run.invocation in reported
             yield is_reported or "compensation" in result.response, (booking, result.response)
 
@@ -49,9 +51,9 @@ def skipped_refunds_are_flagged(history: History) -> Verdicts:
     for booking in history.world.bookings():
         run = _find_unsuccessful(history, booking) if booking.refunded == inf else None
         if run and not history.was_cut_short(run):
-            record = history.record(run)
+            record = history.records[run.invocation]  # The flag must survive continuing.
             is_replaced = record.is_rerun and record.created > run.began  # as a workflow can be
-            if record.outcome and not is_replaced:
+            if record.outcome and (history.record(run) != record or not is_replaced):
                 yield record.has_incomplete_saga, (booking, record)
 
 
@@ -142,7 +144,9 @@ def debounced_runs_take_turns(history: History) -> Verdicts:
     for older, newer in combinations(runs, 2):
         is_same_group = calls[older.place].key == calls[newer.place].key
         if is_same_group and older.invocation != newer.invocation:
+            until = history.record(older).completed + 0.001
             steps = (each for each in history.world.work if each.invocation == older.invocation)
+            steps = (each for each in steps if each.began < until + history.slack_s)
             has_finished = history.record(older).completed <= newer.began + 0.001
             has_stopped = history.has_faults or all(step.ended < newer.began for step in steps)
             yield has_finished and has_stopped, (older, newer)

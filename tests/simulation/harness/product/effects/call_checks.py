@@ -90,7 +90,7 @@ def stops_reach_callees(history: History) -> Verdicts:
     """A cancellation reaches the calls that a handler awaits, and a kill reaches all its calls."""
     for run, place, call in history.visits(t.Call):
         runs = history.runs_at(place)
-        callees = [each for each in runs if each.invocation == runs[0].invocation]
+        callees = history.runs_of(history.record(runs[0])) if runs else []
         if not callees or not history.is_original(callees[-1]) or not history.is_original(run):
             continue
         callee = history.record(callees[0])

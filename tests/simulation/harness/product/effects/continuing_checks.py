@@ -6,6 +6,7 @@ from itertools import pairwise
 from math import inf
 
 from tests.simulation.harness.product.effects import tree as t
+from tests.simulation.harness.product.effects.handler_checks import find_signals, may_swallow
 from tests.simulation.harness.product.effects.history import (
     CANCELLED,
     RERUNS,
@@ -13,12 +14,14 @@ from tests.simulation.harness.product.effects.history import (
     Verdicts,
 )
 from tests.simulation.harness.product.effects.services import REFUND_HANDLER
-from tests.simulation.harness.product.effects.world import Run, Work
+from tests.simulation.harness.product.effects.world import Request, Run, Work
 
 CONTINUED, CALLEES, NOT_CONTINUED = "continued", "continued-callees", "not-continued"
 """Counted like the cases of an invariant, because skipping everything would violate none."""
 
 _FAILURES = ("TerminalError", "StepFailed")
+_QUIET_S, _WAIT_MAX_S = 2, 10  # how long a failing handler waits for a result, and in all
+_MARGIN_S = 0.05
 
 
 def continuing_keeps_finished_steps(history: History) -> Verdicts:
@@ -73,6 +76,9 @@ def continuing_repeats_the_failure(history: History) -> Verdicts:
             if isinstance(node := history.sites[place].node, t.Call):
                 callees = history.runs_at(t.place_of_callee(node, place))
                 times = [each.when("failed", each.place) for each in callees]
+                # Only a call that is running again accepts these requests.
+                stops = history.requests("cancel", "kill", at=[each.place for each in callees])
+                times += (each.sent for each in stops if each.sent > old.when("raised", place))
             else:
                 times = [each.ended for each in history.world.work if each.place == place]
             failed_at = max((at for at in times if at < old.when("raised", place)), default=0)
@@ -94,7 +100,7 @@ def stops_reach_continued_calls(history: History) -> Verdicts:
             if ("began", place) not in run.notes or history.outcome(callee) is None:
                 continue
             stopped_at = history.end_of_wait(run, place)
-            if not callee.began < stopped_at or history.successor(run):
+            if not callee.began < stopped_at or run is not history.runs_of(history.record(run))[-1]:
                 continue
             has_ended = record.completed < stopped_at + history.slack_s
             if history.outcome(run) == "killed" and run.when("continued", run.place) == inf:
@@ -103,7 +109,82 @@ def stops_reach_continued_calls(history: History) -> Verdicts:
                 yield has_ended or history.may_have_been_cancelled(record), (run, record)
 
 
+def continuing_keeps_late_steps(history: History) -> Verdicts:
+    """A step that succeeds shortly after its handler has failed doesn't run again."""
+    if history.has_faults or history.requests("deploy"):
+        return
+    for old, new in _find_continued_runs(history):
+        failed_at, undone = old.when("failed", old.place), _find_undone(history, old, new)
+        if old.detail("failed", old.place) == CANCELLED or history.was_cut_short(old):
+            continue
+        due = failed_at + _QUIET_S
+        for work in sorted(_find_attempts(history, old), key=lambda each: each.ended):
+            is_late = failed_at < work.ended < min(due, failed_at + _WAIT_MAX_S) - _MARGIN_S
+            if is_late and work.outcome == "done" and ("raised", work.place) not in old.notes:
+                due = work.ended + _QUIET_S
+                if work.place not in undone:
+                    repeats = _find_attempts(history, new, work.place)
+                    yield not repeats, (work, repeats)
+
+
+def continuing_keeps_messages(history: History) -> Verdicts:
+    """A continued run receives every accepted signal once and in order, and the first approval."""
+    for _, run in _find_same_invocations(history):
+        numbers = [] if run.part else find_signals(history, run)
+        signals = history.requests("signal", at=[run.place])
+        sent = [each.detail for each in signals if each.status == 200 or each.detail in numbers]
+        if numbers:
+            yield numbers == sent[: len(numbers)], (run, numbers, sent)
+        approvals = [r for r in history.requests("approve", at=[run.place]) if r.response is True]
+        for each, place, _ in history.visits(t.Approval):
+            if each is run and approvals and ("ended", place) in run.notes:
+                yield run.detail("ended", place) == approvals[0].detail, (run, approvals)
+
+
+def signals_reach_continued_runs(history: History) -> Verdicts:
+    """A signal to the original ID is accepted while the continued run is at work."""
+    for run, request in _find_requests_by_original_id(history, "signal"):
+        if _is_at_work(history, run, request):
+            yield not request.is_rejected, (run, request)
+
+
+def cancellations_reach_continued_runs(history: History) -> Verdicts:
+    """Cancelling or killing the original ID stops the continued run."""
+    for run, request in _find_requests_by_original_id(history, "cancel", "kill"):
+        if _is_at_work(history, run, request):
+            yield not request.is_rejected, (run, request)
+        if request.status == 200 and history.is_responsive(run) and not may_swallow(history, run):
+            since = request.answered + history.slack_s
+            yield not since < run.when("returned", run.place) < inf, (run, request)
+
+
+def results_follow_continued_runs(history: History) -> Verdicts:
+    """Awaiting the original ID returns what the continued run returns."""
+    for run, request in _find_requests_by_original_id(history, "result"):
+        is_answered = request.status is not None and request.status < 502
+        if is_answered and history.outcome(run) == "succeeded":
+            yield request.response == run.detail("returned", run.place), (run, request)
+
+
+def kills_reach_earlier_sends(history: History) -> Verdicts:
+    """Killing a continued invocation also stops what it had sent before its failure."""
+    for first, run in _find_same_invocations(history):
+        if history.outcome(run) != "killed" or run.when("continued", run.place) < inf:
+            continue
+        for each, place, call in history.visits(t.Call):
+            callees = history.runs_at(place)
+            if each is first and call.mode == "send" and len(callees) == 1:
+                callee = history.record(callees[0])
+                yield callee.completed < history.record(run).completed + history.slack_s, callee
+
+
 CHECKS = (
+    continuing_keeps_late_steps,
+    continuing_keeps_messages,
+    signals_reach_continued_runs,
+    cancellations_reach_continued_runs,
+    results_follow_continued_runs,
+    kills_reach_earlier_sends,
     continuing_keeps_finished_steps,
     continuing_keeps_keys,
     continuing_repeats_the_failure,
@@ -154,6 +235,38 @@ def _find_continued_runs(history: History) -> Iterator[tuple[Run, Run]]:
                 ]
             if requests and (old := runs[index - 1]).began > restarted_at:
                 yield old, new
+
+
+def _find_same_invocations(history: History) -> Iterator[tuple[Run, Run]]:
+    """Yields a call's original run with each later one whose steps have kept their keys."""
+    originals: dict[Run, Run] = {}
+    for old, new in _find_continued_runs(history):
+        first = originals.get(old, old)
+        restarts = history.requests(*RERUNS, at=history.places.lineage(new.place))
+        restarts += (each for each in history.requests("retry") if not each.from_failure)
+        is_first = first.invocation == history.runs_at(new.place)[0].invocation
+        is_first &= history.is_original(first)
+        is_restarted = any(each.sent < new.began for each in restarts)
+        if is_first and not (is_restarted or _find_undone(history, old, new)):
+            originals[new] = first
+            yield first, new
+
+
+def _find_requests_by_original_id(history: History, *verbs: str) -> Iterator[tuple[Run, Request]]:
+    """Yields the requests, even rejected ones, that were made while a continued run was current."""
+    for first, run in _find_same_invocations(history):
+        later = (each.began for each in history.runs_at(run.place) if each.began > run.began)
+        until = min(later, default=inf)
+        for request in history.world.requests:
+            is_current = run.began < request.sent < until
+            if request.verb in verbs and request.invocation == first.invocation and is_current:
+                yield run, request
+
+
+def _is_at_work(history: History, run: Run, request: Request) -> bool:
+    endings = (run.when(event, run.place) for event in ("returned", "failed", "continued"))
+    is_its_own_end = request.verb == "kill" and request.status == 200
+    return is_its_own_end or request.answered < min(history.record(run).completed, *endings)
 
 
 def _find_attempts(history: History, run: Run, place: str | None = None) -> list[Work]:

@@ -401,19 +401,54 @@ class _Generator:
             during.append(Disrupt(after=round(dice.uniform(0, 0.06), 3)))
         if dice.random() < 0.4:
             verb = dice.choice(("cancel", "kill"))
-            during.append(s.Manage(verb, root.token, after=self._pause() / 2))
+            during.append(s.Manage(verb, root.token, dice.random() < 0.5, after=self._pause() / 2))
+        followed, requests = self._follow_original_id()
         actions = (
             replace(each, from_failure=dice.random() < 0.7) if isinstance(each, s.Retry) else each
             for each in scenario.actions
         )
         return replace(
             scenario,
-            stories=(*scenario.stories, s.Story(root, at=self._pause())),
+            stories=(*scenario.stories, s.Story(root, at=self._pause()), followed),
             actions=(*actions,),
             retries_before_fix=scenario.retries_before_fix or dice.random() < 0.15,
             continues_first=True,
-            while_continuing=(*during,),
+            while_continuing=(*during, *requests),
         )
+
+    def _follow_original_id(self) -> tuple[s.Story, list[Action]]:
+        """Returns a story that fails in a fan-out, and a client's requests once it continues."""
+        dice, token = self._dice, self._token
+        target = dice.choice(("service", "service", "object", "workflow"))
+        seconds = dice.sample((0.5, 1.5, 2, 2.5, 3.5, 4, 6), dice.randint(1, 4))
+        bookings = (t.Book(token(), t.Step(each)) for each in seconds)
+        fan_out: t.Node = t.Gather(token(), (t.Book(token(), t.Step(1, "broken")), *bookings))
+        if dice.random() < 0.25:  # The message arrives in the part that continuing discards.
+            wait = t.Approval(token()) if target == "workflow" else t.Receive(token())
+            fan_out = t.Try(token(), (fan_out,), (wait, t.Raise(token())))
+        send = t.Call(token(), (t.Sleep(token(), 40), t.Book(token())), mode="send")
+        waits = [t.Receive(token()) for _ in range(dice.randint(1, 3))]
+        waits += [t.Approval(token())] * (target == "workflow")
+        body = (send,) * dice.randrange(2) + (fan_out, *waits, t.Sleep(token(), 6), self._book())
+        sharing = "idempotency" if target == "service" and dice.random() < 0.3 else None
+        root = call = t.Call(token(), body, target, sharing=sharing)
+        if dice.random() < 0.3:
+            root = t.Call(token(), (call,))
+        early: list[Action] = [
+            s.Signal(call.token, 1 + self._maybe("repeated signal"), after=self._pause() / 2)
+            for _ in range(dice.randint(0, 3))
+        ]
+        early += [s.Approve(call.token, after=self._pause() / 2)] * (target == "workflow")
+        requests: list[Action] = [s.Signal(call.token, by_original_id=True, after=0.5)]
+        if dice.random() < 0.6:
+            verb = dice.choice(("cancel", "kill", "kill") if send in body else ("cancel", "kill"))
+            stopped = dice.choice((root, call))
+            requests.append(s.Manage(verb, stopped.token, True, after=self._pause() / 2))
+        requests.append(s.Await(call.token))
+        if send in body and dice.random() < 0.8:  # The repair would wait for the send to end.
+            early += [s.Fix(after=12), s.Retry(from_failure=True), *requests]
+            requests = []
+        return s.Story(root, (*early,), self._pause()), requests
 
     def _fail_inside(self, depth: int) -> t.Call:
         """Returns a call that books, fails this many calls further down, and has work left."""

@@ -103,7 +103,7 @@ def signals_arrive_once_in_order(history: History) -> Verdicts:
     """A handler receives each signal once and in order, even across ``continue_as_new``."""
     received = defaultdict[str, list[int]](list)
     for run in history.runs:
-        numbers = _find_signals(history, run)
+        numbers = find_signals(history, run)
         if history.is_original(run):
             received[run.invocation] += numbers
         elif numbers:
@@ -124,7 +124,7 @@ def reruns_keep_earlier_signals(history: History) -> Verdicts:
         signals = [r for r in history.requests("signal") if r.invocation == request.invocation]
         early = [each.detail for each in signals if each.answered < request.detail.step.at]
         if all(each.status == 200 for each in signals):
-            for sent, received in zip(early, _find_signals(history, rerun), strict=False):
+            for sent, received in zip(early, find_signals(history, rerun), strict=False):
                 yield sent == received, (request, early)
 
 
@@ -163,7 +163,7 @@ def operators_are_obeyed(history: History) -> Verdicts:
                 if (
                     run.invocation == id
                     and history.is_unhindered(run)
-                    and not _may_swallow(history, run)
+                    and not may_swallow(history, run)
                 ):
                     yield not since < run.when("returned", run.place) < until, (request, run)
         elif request.verb == "kill" or not history.may_have_been_cancelled(history.records[id]):
@@ -232,9 +232,12 @@ def _split_by_run(history: History, series: list[Work]) -> list[list[Work]]:
     """Splits a key's attempts wherever an invocation may have continued, which resets its tries."""
     since = min((r.sent for r in history.requests("retry") if r.from_failure), default=inf)
 
-    def find_run(work: Work) -> Run | str:
-        runs = (run for run in reversed(history.runs) if run.invocation == work.invocation)
-        return next((run for run in runs if since < run.began < work.began), work.invocation)
+    starts = [(run.invocation, run.began) for run in history.runs]
+    starts += ((id, at) for (id, _), at in history.world.refund_runs.items())
+
+    def find_run(work: Work) -> tuple[str, float]:
+        times = (at for id, at in starts if id == work.invocation and since < at < work.began)
+        return work.invocation, max(times, default=0)
 
     return [[*part] for _, part in groupby(series, find_run)]
 
@@ -257,12 +260,12 @@ def _keeps(history: History, rerun: Request, approval: Request) -> bool:
     return all(approval.answered < r.when(step.event, step.place) for r in history.runs)
 
 
-def _find_signals(history: History, run: Run) -> list[int]:
+def find_signals(history: History, run: Run) -> list[int]:
     ended = (each for each in run.notes.values() if each.event == "ended")
     return [each.detail for each in ended if isinstance(history.sites[each.place].node, t.Receive)]
 
 
-def _may_swallow(history: History, run: Run) -> bool:
+def may_swallow(history: History, run: Run) -> bool:
     """Returns whether the cleanup may have raised another error, which the handler then caught."""
     runs = history.runs_at(run.place)
     return any(

@@ -32,6 +32,7 @@ class History:
         self.world, self.places = world, Places(scenario)
         self.sites, self.calls = self.places.sites, self.places.calls
         self.runs, self.records = [*world.runs.values()], world.records
+        self._run_records: dict[Run, Record] = {}
         self.has_faults = world.has_faults
         self.allows_overlap = scenario.debouncing == "overlapping"
         self.has_ended = all(record.outcome for record in self.records.values())
@@ -48,10 +49,46 @@ class History:
 
     def records_at(self, place: str) -> list[Record]:
         """Returns the invocations whose handler has run at a place, oldest first."""
-        return [*{run.invocation: self.record(run) for run in self.runs_at(place)}.values()]
+        records = map(self.record, self.runs_at(place))
+        return [*{(each.id, each.created): each for each in records}.values()]
 
     def record(self, run: Run) -> Record:
-        return self.records[run.invocation]
+        """Returns a run's record as it was before the invocation next continued from a failure.
+
+        A workflow has only its latest record, because any rerun replaces it.
+        """
+        if run not in self._run_records:
+            latest = self.records[run.invocation]
+            is_replaced = latest.has_continued and run.began < latest.created
+            is_past = is_replaced and self.calls[run.place].target != "workflow"
+            self._run_records[run] = self._recall_failure(run) if is_past else latest
+        return self._run_records[run]
+
+    def _recall_failure(self, run: Run) -> Record:
+        """Returns the failed record of a run, from a listing or else from what the handler saw."""
+        id, latest = run.invocation, self.records[run.invocation]
+        listings = (each.detail or {} for each in self.requests("retry"))
+        listed = [each[id] for each in listings if id in each and each[id].outcome == "failed"]
+        for record in listed:
+            if record.created <= run.began < record.completed + 0.001:
+                return record
+        runs = [each for each in self.runs if each.invocation == id]
+        failures = sorted(each.when("failed", each.place) for each in runs)
+        failed_at = min(latest.created, next((at for at in failures if at > run.began), inf))
+        since = max((at for at in failures if at < run.began), default=0)
+        return latest._replace(
+            outcome="failed",
+            cancel_reason=None,
+            is_rerun=bool(since) or not self.is_original(runs[0]),
+            created=min(each.began for each in runs if each.began > since),
+            completed=failed_at,
+            has_continued=bool(since),
+        )
+
+    def runs_of(self, record: Record) -> list[Run]:
+        """Returns the runs that a record describes."""
+        runs = (run for run in self.runs if run.invocation == record.id)
+        return [run for run in runs if self.record(run).created == record.created]
 
     def successor(self, run: Run) -> Run | None:
         """Returns the next run with the same id."""
@@ -67,7 +104,8 @@ class History:
             and each.sent > run.began
             for each in reruns
         )
-        return None if is_rerun or self.successor(run) else self.record(run).outcome
+        record = self.record(run)
+        return None if is_rerun or run is not self.runs_of(record)[-1] else record.outcome
 
     def end_of(self, run: Run) -> float:
         """Returns when a run finished or was stopped, at the latest."""
@@ -120,8 +158,7 @@ class History:
 
     def may_have_been_cancelled(self, record: Record) -> bool:
         """A record shows no cancellation if a saga deferred it, or if the cleanup failed."""
-        runs = (run for run in self.runs if run.invocation == record.id)
-        notes = (note for run in runs for note in run.notes.values())
+        notes = (note for run in self.runs_of(record) for note in run.notes.values())
         has_cleaned_up = any(each.detail == CANCELLED or each.event == "undoing" for each in notes)
         return record.cancel_reason is not None or has_cleaned_up
 
@@ -138,15 +175,16 @@ class History:
 
     def is_unhindered(self, run: Run) -> bool:
         """Returns whether nothing may legitimately have delayed a run."""
+        return self.is_original(run) and self.is_responsive(run)
+
+    def is_responsive(self, run: Run) -> bool:
+        """Returns whether a run has had no reason to react late to a message."""
         if self.has_faults or self.requests("deploy") or self.requests("pause", at=[run.place]):
             return False
         nodes = [*t.walk(self.calls[run.place].body)]
         steps = [getattr(each, name, t.Step()) for each in nodes for name in ("step", "refund")]
-        return (
-            self.is_original(run)
-            and not any(isinstance(node, t.Stumble) for node in nodes)
-            and not any(step.stop_seconds or step.failure == "pauses" for step in steps)
-        )
+        is_slow = any(step.stop_seconds or step.failure == "pauses" for step in steps)
+        return not is_slow and not any(isinstance(node, t.Stumble) for node in nodes)
 
     def was_duplicated(self, place: str) -> bool:
         """Returns whether a rerun has repeated a call that nobody had asked to stop.
@@ -167,7 +205,6 @@ class History:
         )
 
     def _was_cancelled_before(self, older: Record, newer: Record) -> bool:
-        runs = (run for run in self.runs if run.invocation == older.id)
-        notes = (note for run in runs for note in run.notes.values())
+        notes = (note for run in self.runs_of(older) for note in run.notes.values())
         is_in_time = any(n.detail == CANCELLED and n.at < newer.created + SLACK_S for n in notes)
         return is_in_time and older.cancel_reason not in (None, "deadline", "bulk")

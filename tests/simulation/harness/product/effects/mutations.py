@@ -26,8 +26,10 @@ from perdure.engine.invocations import (
     debounce_order,
     incomplete_sagas,
     journal_commands,
+    rerun,
     rerun_cleanup,
     run_identity,
+    runs,
     workflow_state,
 )
 from perdure.sdk.api import calls, sagas
@@ -45,6 +47,7 @@ _sleep, _send, _decide = commands.sleep, commands.send, retries.decide
 _resume = retries._resume
 _encode_ending = RunState.encode_ending
 _lookup = attempts.notification_lookup
+_retain, _write_journal = rerun.retain, runs.write_journal
 
 
 def _consume_all_signals(
@@ -77,8 +80,8 @@ def _two(first: t.Nodes, second: t.Nodes, *actions: Action, **options: Any) -> s
     return s.Scenario((s.Story(t.Call(1, first, **options), actions), later))
 
 
-def _continuing(*body: Any, during: tuple[Action, ...] = ()) -> s.Scenario:
-    return replace(_one(*body), continues_first=True, while_continuing=during)
+def _continuing(*body: Any, during: tuple[Action, ...] = (), **story: Any) -> s.Scenario:
+    return replace(_one(*body, **story), continues_first=True, while_continuing=during)
 
 
 def _signal_at_suspension(latency_ms: int) -> s.Story:
@@ -94,6 +97,7 @@ _SHARED = t.Call(24, (t.Book(25, t.Step(6)),), key=24, sharing="idempotency")
 _FLIGHT = t.Call(26, (t.Book(27),), "workflow", is_undone_by_caller=True)
 _RANDOM_IDS = patch.object(hashing, "idempotent_uuid", side_effect=count(1))
 _NO_CUT = patch.object(actions, "find_cut", return_value=1)
+_NEW_IDS = patch.object(actions, "KEPT_IDENTITY", inf)
 
 _BOOKINGS = [
     Mutation(
@@ -323,14 +327,67 @@ _CONTINUING = [
     Mutation(
         "continuing-repeats-the-failure",
         "a failed call continues along with its caller",
-        patch.object(failure_points, "_with_callees", lambda _, cut, *rest: FailurePoint(cut)),
+        patch.object(failure_points, "_find_callees", return_value=()),
         _continuing(t.Call(2, (t.Book(3), _BUG))),
     ),
     Mutation(
         "stops-reach-continued-calls",
         "a continued call belongs to its caller",
         patch.object(continued_calls, "STARTER_LEFT", b"unused"),
-        _continuing(t.Call(2, (_BUG, t.Sleep(3, 6))), during=(s.Manage("cancel", 1, after=2),)),
+        _continuing(
+            t.Call(2, (t.Saga(3, (t.Book(4), _BUG)), t.Sleep(5, 6))),  # which gets a new ID
+            during=(s.Manage("cancel", 1, after=2),),
+        ),
+    ),
+    Mutation(
+        "continuing-keeps-late-steps",
+        "a failing handler waits for its running steps",
+        patch.object(HandlerAttempt, "_wait_for_steps", return_value=False),
+        _continuing(t.Gather(2, (_BUG, t.Book(3, t.Step(2.5)), t.Book(4, t.Step(4))))),
+    ),
+    Mutation(
+        "signals-reach-continued-runs",
+        "a signal to the original ID reaches the continued run",
+        _NEW_IDS,
+        _continuing(_BUG, t.Receive(2), during=(s.Signal(1, by_original_id=True, after=2),)),
+    ),
+    Mutation(
+        "cancellations-reach-continued-runs",
+        "a cancellation of the original ID reaches the continued run",
+        _NEW_IDS,
+        _continuing(_BUG, t.Sleep(2, 6), during=(s.Manage("cancel", 1, True, after=2),)),
+    ),
+    Mutation(
+        "results-follow-continued-runs",
+        "the original ID has the continued run's result",
+        _NEW_IDS,
+        _continuing(_BUG, t.Book(2), during=(s.Await(1, after=0.5),)),
+    ),
+    Mutation(
+        "continuing-keeps-messages",
+        "continuing keeps a signal that arrived after the step had failed",
+        patch.object(rerun, "retain", lambda *arguments: _retain(*arguments[:-1], False)),
+        _continuing(t.Try(2, (_BUG,), (t.Receive(3), t.Raise(4))), t.Receive(5)),
+    ),
+    Mutation(
+        "continuing-keeps-messages",
+        "continuing keeps an approval that arrived after the step had failed",
+        patch.object(rerun, "KEPT_IDENTITY", inf),
+        _continuing(
+            t.Try(2, (_BUG,), (t.Approval(3), t.Raise(4))), t.Approval(5), target="workflow"
+        ),
+    ),
+    Mutation(
+        "kills-reach-earlier-sends",
+        "a continued run owns the sends of the failed run",
+        patch.object(
+            runs, "write_journal", lambda *rest, **_: _write_journal(*rest, owns_children=False)
+        ),
+        _continuing(
+            t.Call(2, (t.Sleep(3, 60),), mode="send"),
+            *(_BUG, t.Sleep(4, 6)),
+            then=(s.Fix(after=2), s.Retry(from_failure=True), s.Manage("kill", 1, after=2)),
+        ),
     ),
 ]
 

@@ -104,12 +104,14 @@ class Player:
 
     async def _perform(self, action: Action) -> None:
         match action:
-            case s.Manage(verb, call) if latest := self._find_latest(call):
-                await self._manage(verb, *latest)
-            case s.Rerun(call) if latest := self._find_latest(call):
-                await self._rerun(action, *latest)
-            case s.Signal(call, copies) if latest := self._find_latest(call):
-                await self._signal(*latest, copies)
+            case s.Manage(verb, call) if found := self._find(call, action.by_original_id):
+                await self._manage(verb, *found)
+            case s.Rerun(call) if found := self._find(call):
+                await self._rerun(action, *found)
+            case s.Signal(call, copies) if found := self._find(call, action.by_original_id):
+                await self._signal(*found, copies)
+            case s.Await(call) if found := self._find(call, original=True):
+                await self._await_result(*found)
             case s.Approve(call):
                 for place in self._find_places(call):
                     await self._approve(place)
@@ -131,8 +133,8 @@ class Player:
     def _find_places(self, token: int) -> list[str]:
         return [place for place, call in self._places.calls.items() if call.token == token]
 
-    def _find_latest(self, token: int) -> tuple[str, str] | None:
-        """Returns the place and id of a call's latest invocation, if it has one yet."""
+    def _find(self, token: int, original: bool = False) -> tuple[str, str] | None:
+        """Returns the place and id of a call's latest or original invocation, if it has one yet."""
         world, places = self._world, self._find_places(token)
         known = [(run.began, run.place, run.invocation) for run in world.runs.values()]
         known += [(r.sent, r.place, r.invocation) for r in world.requests if r.verb == "send"]
@@ -142,7 +144,7 @@ class Player:
             if each.verb in ("rerun", "interrupt") and each.status == 200
         ]
         matches = [each for each in known if each[1] in places and each[2]]
-        return max(matches)[1:] if matches else None
+        return (min if original else max)(matches)[1:] if matches else None
 
     async def _manage(self, verb: str, place: str, id: str) -> None:
         if verb == "resume":

@@ -231,6 +231,9 @@ class Services:
         @shop.handler
         @blocking_if(is_sync)
         async def give_back(place: str, step: t.Step) -> None:
+            world, run = _worlds[-1], running_handler_attempt().start.run
+            key = perdure.invocation().id, run.number if run else 0
+            world.refund_runs.setdefault(key, world.now())
             await _declare_step("refund", step.backoff)(place, step)
 
         @shop.handler

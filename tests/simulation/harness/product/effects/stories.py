@@ -27,6 +27,7 @@ class Manage(Action):
 
     verb: Literal["cancel", "kill", "pause", "resume"]
     call: int
+    by_original_id: bool = False
 
 
 class CancelAll(Action):
@@ -49,6 +50,13 @@ class Signal(Action):
 
     call: int
     copies: int = 1  # which have the same idempotency key
+    by_original_id: bool = False
+
+
+class Await(Action):
+    """Awaits the result of a call by its original ID."""
+
+    call: int
 
 
 class Approve(Action):

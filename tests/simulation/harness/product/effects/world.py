@@ -25,7 +25,7 @@ class Work:
     action: t.Action
     place: str
     key: str
-    invocation: str  # which isn't the one in the key if it has continued from a failure
+    invocation: str
     began: float
     ended: float = inf
     outcome: str = ""
@@ -96,6 +96,7 @@ class World:
         self.work: list[Work] = []
         self.effects: dict[str, Effect] = {}  # by idempotency key
         self.runs: dict[object, Run] = {}
+        self.refund_runs: dict[tuple[str, int], float] = {}  # when each began, by id and number
         self.requests: list[Request] = []
         self.records: dict[str, Record] = {}  # the latest listing
         self.sagas_included_at = inf  # when a bulk retry was told to repeat sagas' work
