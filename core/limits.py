@@ -551,6 +551,11 @@ HANDLER_UNSENT_BYTES_HIGH = 256 * KIB
 STEP_ITEMS_MAX = 1_000_000
 # If an otherwise idle invocation has a longer step retry delay, the server does the waiting.
 STEP_WAIT_MS = 1_000
+# A failed handler stops waiting for its running steps after this long without a result. That covers
+# a typical request to another service, and is all that an endless step costs the handler's caller.
+FAILURE_QUIET_MS = 2_000
+# The whole wait is limited too, because steps that queue for a slot can keep producing results.
+FAILURE_WAIT_MS_MAX = 10_000
 # After this many consecutive failures in a pool, even a short retry delay is treated as long: the
 # worker leaves it to the server, which in turn releases the slots. Brief faults cost no queueing.
 POOLED_QUICK_RETRIES_MAX = 5

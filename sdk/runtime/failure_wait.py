@@ -7,12 +7,7 @@ when the invocation is continued.
 import asyncio
 from collections.abc import Callable
 
-# The wait ends after this long without a result. That covers a typical request to another service,
-# and is all that an endless step costs the handler's caller.
-FAILURE_QUIET_MS = 2_000
-# Steps that queue for a slot can keep producing results, while the caller waits and an object stays
-# locked.
-FAILURE_WAIT_MS_MAX = 10_000
+from perdure.core.limits import FAILURE_QUIET_MS, FAILURE_WAIT_MS_MAX
 
 
 class FailureWait:
