@@ -87,6 +87,17 @@ def test_the_arguments_of_the_next_run_are_fixed_before_a_saga_has_compensated()
     assert_agreement(scenario_of(t.Wait(2, (late, failing, t.Sleep(8, 1))), t.Continue(9)))
 
 
+@pytest.mark.parametrize("failure", [t.Raise(3), t.Group(3, (t.Raise(4),))], ids=["error", "group"])
+@pytest.mark.parametrize(
+    ("seconds", "failed_at"), [((1.5, 3), 3), ((1.5, 6), 3.5), ((1.5, 3, 4.5, 6), 6)]
+)
+def test_a_failure_waits_for_running_steps(failure: t.Node, seconds, failed_at: float) -> None:
+    bookings = (t.Book(10 + index, t.Step(each)) for index, each in enumerate(seconds))
+    scenario = scenario_of(t.Gather(2, (*bookings, t.Sequence(5, (t.Sleep(6, 0.5), failure)))))
+    assert round(Prediction(scenario.stories[0]).outcomes["1"][0], 2) == failed_at
+    assert_agreement(scenario)
+
+
 def test_an_abandoned_task_is_not_blamed_for_a_missing_await() -> None:
     waiting = t.FanOut(4, (t.Check(5), t.Check(6)), "in_turn")
     assert_agreement(scenario_of(t.Try(2, (t.Gather(3, (waiting, t.Raise(7))),))))

@@ -99,6 +99,9 @@ class Link:
             self._stopping.add(step)
             step.add_done_callback(self._release)
 
+    def is_stopping(self, step: asyncio.Task[Any]) -> bool:
+        return step in self._stopping
+
     def _release(self, step: asyncio.Task[Any]) -> None:
         self._stopping.remove(step)
         while self._held:

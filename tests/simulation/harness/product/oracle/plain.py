@@ -24,6 +24,7 @@ from perdure import Cancelled, DeadlineExceeded, StepFailed, TerminalError
 Outcome = Receipt | TerminalError
 _Body = Callable[["_Handler"], Awaitable[Receipt]]
 _HORIZON_S = 10_000
+_QUIET_S, _WAIT_MAX_S = 2, 10  # how long a failing handler waits for a result, and in all
 _IS_CLEANUP = ContextVar("is_cleanup", default=False)
 
 
@@ -97,6 +98,8 @@ class _Handler(Interpreter):
         self.nodes, self.link, self.signals = nodes, Link(self._loop), asyncio.Queue[int]()
         self._siblings = sagas.Siblings()
         self._steps: list[asyncio.Task[None]] = []
+        self._working = set[asyncio.Task[Any]]()  # steps that are in the middle of an attempt
+        self._progress, self._result_at = asyncio.Event(), 0.0
         self._main: asyncio.Task[Receipt] | None = None
         self._unconfirmed: list[asyncio.Future[None]] = []  # cancelled calls, which delay the end
         self._calls: list[tuple[asyncio.Future[Receipt], _Invocation]] = []  # they end with it
@@ -110,6 +113,7 @@ class _Handler(Interpreter):
 
     def cancel(self) -> None:
         self._siblings.is_cancel_pending = True
+        self._progress.set()
         self._cancelling = self._loop.create_task(self._cancel_after_cleanup())
 
     async def _cancel_after_cleanup(self) -> None:
@@ -156,8 +160,23 @@ class _Handler(Interpreter):
         self._is_over = True
         if isinstance(outcome, _Continued):
             self._continue(*outcome.args)
-        else:
-            self.link.send(partial(self._invocation.end, outcome))
+            return
+        if has_failed and not self._main.cancelled():
+            await self._wait_for_steps()
+        self.link.send(partial(self._invocation.end, outcome))
+
+    async def _wait_for_steps(self) -> None:
+        """Holds back a failure while the remaining steps keep producing results."""
+        LINK.set(None)  # These timers aren't the handler's own.
+        siblings, failed_at = self._siblings, self._loop.time()
+        while not (siblings.is_cancelled or siblings.is_cancel_pending):
+            due = min(max(failed_at, self._result_at) + _QUIET_S, failed_at + _WAIT_MAX_S)
+            if self._loop.time() >= due or all(map(self.link.is_stopping, self._working)):
+                return
+            self._progress.clear()
+            timer = self._loop.call_at(due + self._loop.latency(), self._progress.set)
+            await self._progress.wait()
+            timer.cancel()
 
     def _continue(self, nodes: t.Nodes, receipt: Receipt) -> None:
         for step in self._steps:
@@ -203,13 +222,21 @@ class _Handler(Interpreter):
 
     async def _retry(self, action: t.Action, place: str, step: t.Step) -> str | StepFailed:
         for attempt in count(1):
+            self._working.add(task := asyncio.current_task())
             try:
-                return await _with_timeout(
+                confirmation = await _with_timeout(
                     self._world.serve(action, place, step, f"-{action} {place}")
                 )
             except (OSError, TerminalError) as error:
                 failure, is_final = StepFailed(str(error)), isinstance(error, TerminalError)
+            else:
+                self._result_at = self._loop.time()
+                return confirmation
+            finally:
+                self._working.remove(task)
+                self._progress.set()
             if is_final or attempt == t.TRIES:
+                self._result_at = self._loop.time()
                 break
             await asyncio.sleep(step.backoff + self._loop.latency())
             while self._awaits_deadline:  # noqa: ASYNC110
