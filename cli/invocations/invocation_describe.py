@@ -168,6 +168,8 @@ def _fact(name: str, value: object) -> tuple[str, object]:
         return words.removesuffix(" ms"), format_duration(value)
     if name == "labels":
         return words, ", ".join(f"{key}={text}" for key, text in cast(Document, value).items())
+    if name == "first_failure":
+        return words, f"{cast(Document, value)['at']} {detail_text(value)}"
     if name == "moved":
         return "moved to new code", move_text(cast(Document, value))
     if name == "result" and "message" not in cast(Document, value):

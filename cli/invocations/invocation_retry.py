@@ -39,7 +39,8 @@ _REPEATS_STEPS = (
 @click.option(
     "--from-failure",
     is_flag=True,
-    help="Continue each invocation from its failure, without repeating completed steps or calls.",
+    help="Continue each invocation from its failure. Recorded results are kept, except in a saga's "
+    "block that has been compensated.",
 )
 @click.option("--service", metavar="NAME", help="Select invocations of this service.")
 @click.option("--handler", metavar="NAME", help="Select invocations of this handler.")
@@ -82,13 +83,17 @@ def retry(
 ) -> None:
     """Retry failed invocations on the latest code.
 
-    With --from-failure, completed steps keep their results, and a failed step runs again with the
-    same idempotency key. Without it, each invocation starts over, so completed steps run again with
-    new idempotency keys.
+    With --from-failure, an invocation keeps its id and its recorded results, and a step without a
+    result runs again with the same idempotency key. However, a saga's block that has been
+    compensated runs again in full, with new idempotency keys and a new id. Use --dry-run to see
+    where that would happen.
 
-    Pass invocation ids, or select invocations with the filter options. Each invocation is retried
-    at most once, so it is safe to run the command again. Work that is no longer wanted, or isn't
-    safe to repeat, is skipped and reported.
+    Without --from-failure, each invocation starts over, so completed steps run again with new
+    idempotency keys.
+
+    Pass invocation ids, or select invocations with the filter options. Each failure is retried at
+    most once, so it is safe to run the command again. Work that is no longer wanted, or isn't safe
+    to repeat, is skipped and reported.
     """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:

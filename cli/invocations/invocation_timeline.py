@@ -69,6 +69,14 @@ class Timeline(msgspec.Struct):
         The response's journal must start at ``next_index``.
         """
         changes: list[Document] = []
+        continued_at = document.get("continued_at")
+        if continued_at != self.state.get("continued_at"):
+            failure = document.get("first_failure")
+            changes.append({"change": "continued", "at": continued_at, "first_failure": failure})
+            if self.next_index:  # The journal has been cut since the last poll, so read it again.
+                self.steps, self.events, self.next_index, self._waiting = [], [], 0, {}
+                self.state = {**self.state, "continued_at": continued_at, "next_from": 0}
+                return changes
         for entry in rows_of(document, "journal"):
             if entry.get("index") == self.next_index:
                 self.next_index += 1

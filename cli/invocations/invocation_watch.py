@@ -34,7 +34,7 @@ _NOT_FOUND = 404
 _EVENTS_SHOWN = 5
 # The number of screen lines reserved for everything but the steps and events.
 _FRAME_LINES = 8
-# Only the latest failure is truncated. The final result and `describe` show failures in full.
+# Only the status lines are truncated. The final result and `describe` show failures in full.
 _FAILURE_LENGTH_MAX = 300
 _MARKS = {True: "…", False: "✓"}
 # Fields with their own column or line.
@@ -134,6 +134,8 @@ def describe(change: Document, timeline: Timeline) -> str:
             words = [event_word(change), _failure(change.get("failure"))]
         case "state":
             words = [f"is {status_word(change)}", *_facts(change, timeline)]
+        case "continued":
+            words = [_continuation(change)]
         case "ended":
             words = ["ended:", _outcome(change)]
         case _:
@@ -205,14 +207,23 @@ def _status_lines(timeline: Timeline, now_ms: int) -> list[str]:
         lines.append(_outcome(state))
     elif facts := _facts(state, timeline):
         lines.append(", ".join(facts))
+    if "continued_at" in state:
+        lines.append(_shorten(f"{state['continued_at']} {_continuation(state)}"))
     if "next_retry_at" in state:
         left = max(time_ms(str(state["next_retry_at"])) - now_ms, 0)
         lines.append(f"next attempt in {format_duration(left)}")
     if "last_failure" in state and not timeline.is_over:
-        failure = _failure(state["last_failure"])
-        is_long = len(failure) > _FAILURE_LENGTH_MAX
-        lines.append(f"{failure[:_FAILURE_LENGTH_MAX]}…" if is_long else failure)
+        lines.append(_shorten(_failure(state["last_failure"])))
     return [plain(line) for line in lines]
+
+
+def _shorten(text: str) -> str:
+    return f"{text[:_FAILURE_LENGTH_MAX]}…" if len(text) > _FAILURE_LENGTH_MAX else text
+
+
+def _continuation(state: Document) -> str:
+    first = cast(Document | None, state.get("first_failure"))
+    return f"continued, first failed at {first['at']}: {_failure(first)}" if first else "continued"
 
 
 def _facts(state: Document, timeline: Timeline) -> list[str]:

@@ -236,9 +236,10 @@ class Selection:
         For this operation, the ``since`` and ``until`` filters refer to the time of the failure.
 
         Args:
-            from_failure: Whether to continue each invocation from its failure, so that completed
-                steps and calls aren't repeated. By default, each one starts over, and its steps
-                run again with new idempotency keys.
+            from_failure: Whether to continue each invocation from its failure, so that it keeps its
+                ID and its recorded results. However, a saga's block that has been compensated runs
+                again in full, with new idempotency keys and a new ID, and the result has a warning.
+                By default, each invocation starts over, and all of its steps get new keys.
             include: The kinds of invocations to retry that are skipped by default: ``"handled"``,
                 ``"superseded"``, ``"cancelled"``, ``"unverified"`` or ``"saga_succeeded"``.
             dry_run: Whether to only report what would be retried. Defaults to False.

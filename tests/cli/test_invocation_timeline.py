@@ -152,3 +152,18 @@ def test_screen_shows_latest_steps() -> None:
     text = screen(timeline, height=10)
     assert "(4 earlier steps)" in text
     assert text.count("SetState") == 5
+
+
+def test_journal_is_read_again_if_the_invocation_continued_between_polls() -> None:
+    timeline = Timeline()
+    kept = entry(0, "Input"), entry(1, "Call", completion_ids=[1, 2], target="Till/add")
+    timeline.update(look("running", *kept, entry(2, "Run", completion_ids=[3])))
+    failure = {"at": AT.format(3), "code": 500, "message": "the till is closed"}
+    facts = {"continued_at": AT.format(8), "first_failure": failure}
+    (change,) = timeline.update(look("completed", **facts))
+    assert describe(change, timeline).endswith("[500] the till is closed")
+    assert (timeline.next_index, timeline.is_over) == (0, False)
+    result = entry(2, "CallCompletion", completion_ids=[2])
+    changes = timeline.update(look("completed", *kept, result, **facts))
+    assert kinds(changes) == ["step", "step", "step", "state", "ended"]
+    assert [step.is_waiting for step in timeline.steps] == [False, False]

@@ -71,14 +71,22 @@ def test_task_is_unfinished_while_its_retry_runs(client: SyncClient) -> None:
 
 
 def test_result_reverts_to_the_failure_if_the_retry_is_purged(client: SyncClient) -> None:
-    result = retry(client, fail_export())
+    result = retry(client, fail_export(), from_failure=False)
     client.list(status="succeeded").purge()
     result.refresh()
     assert [each.exception_class for each in result.errors] == [OSError]
 
 
-def test_result_ends_with_the_original_task(client: SyncClient) -> None:
+def test_continued_task_keeps_its_id(client: SyncClient) -> None:
     result = retry(client, fail_export())
+    assert [(each.id, each.status) for each in client.list()] == [(result.id, "succeeded")]
+    client.list(status="failed").purge()
+    result.refresh()
+    assert result.return_value == "May.csv"
+
+
+def test_result_ends_with_the_original_task(client: SyncClient) -> None:
+    result = retry(client, fail_export(), from_failure=False)
     client.list(status="failed").purge()
     with pytest.raises(TaskResultDoesNotExist):
         result.refresh()
