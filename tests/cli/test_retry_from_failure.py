@@ -1,14 +1,17 @@
 """``perdure invocations retry`` after an outage, against a real engine."""
 
+import json
 import re
 import shlex
 from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from tests.cli.terminal import Done, Terminal
 from tests.support.polling import wait_for
 
-from perdure import App, Service, SyncClient, TerminalError, current_step, signal, step
+from perdure import App, Saga, Service, SyncClient, TerminalError, current_step, signal, step
 from perdure.embed.engine import Embedded
 
 pytestmark = pytest.mark.slow
@@ -64,6 +67,31 @@ async def ignore_failed_receipt() -> None:
 
 
 @billing.handler
+async def invoice_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(refund)
+        await charge()
+        await mail()
+
+
+@billing.handler
+async def renew() -> None:
+    await invoice_in_saga()
+
+
+@billing.handler
+async def pay_late() -> None:
+    await signal("paid", bool)
+    await send_receipt()
+
+
+@billing.handler
+async def remind() -> None:
+    await mail()
+    await signal("paid", bool)
+
+
+@billing.handler
 async def await_payment() -> None:
     await signal("paid", bool)
 
@@ -81,6 +109,10 @@ class Operator:
     def describe(self, id: str, *words: str) -> Done:
         words = ("invocations", "describe", id, *words, "--admin-url", self.admin_url)
         return self.terminal.type(*words)
+
+    def get(self, path: str) -> Any:
+        with urlopen(f"{self.admin_url}/perdure/{path}") as response:
+            return json.load(response)
 
     def take_next_step(self, id: str) -> Done:
         """Runs the last command that ``describe`` suggests."""
@@ -128,14 +160,74 @@ def test_continuing_keeps_the_charge_and_the_key_of_the_failed_step(operator: Op
     assert (again["succeeded"], again["callees"]) == ([], 0)
 
 
-def test_next_step_of_describe_continues_a_failure_and_then_follows_it(operator: Operator) -> None:
+def test_next_step_of_describe_continues_a_failure(operator: Operator) -> None:
     id = operator.run_during_outage(invoice)
     assert "--from-failure" not in operator.describe(id, "--json").out
     assert "perdure invocations inspect" in operator.describe(id).out  # the call that failed
     assert "1 of 1 continued" in operator.take_next_step(id).err
     assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
-    rerun = operator.take_next_step(id).out
-    assert re.search(r"^status +succeeded$", rerun, re.MULTILINE) and "\nnext " not in rerun
+    shown = operator.describe(id).out
+    assert re.search(r"^status +succeeded$", shown, re.MULTILINE) and "\nnext " not in shown
+
+
+def test_describe_and_watch_show_the_first_failure(operator: Operator) -> None:
+    id = operator.run_during_outage(send_receipt)
+    failed_at = operator.describe(id, "--json").json["completed_at"]
+    operator.retry(id, "--from-failure")
+    watched = operator.terminal.type("invocations", "watch", id, "--admin-url", operator.admin_url)
+    failure = r".? \[500\] .*the mail server is down"
+    assert re.search(f"continued, first failed at {failed_at}{failure}", watched.out)
+    shown = operator.describe(id).out
+    assert re.search(f"^first failure +{failed_at}{failure}", shown, re.MULTILINE)
+    assert "\ncontinued at " in shown
+
+
+@pytest.mark.parametrize("handler", [invoice_in_saga, renew])
+def test_saga_that_runs_again_is_announced(operator: Operator, handler: Callable) -> None:
+    id = operator.run_during_outage(handler)
+    for words in (("--dry-run",), ()):
+        assert "a saga's block runs again" in operator.retry(id, "--from-failure", *words).err
+
+
+def test_describe_follows_a_saga_to_its_new_id(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice_in_saga)
+    operator.take_next_step(id)
+    operator.wait_until_idle()
+    assert re.search(r"^status +succeeded$", operator.take_next_step(id).out, re.MULTILINE)
+
+
+def test_overview_measures_age_from_when_an_invocation_continued(operator: Operator) -> None:
+    id = operator.run_during_outage(remind)
+    operator.retry(id, "--from-failure")
+    ages = wait_for(
+        lambda: [
+            each["oldest_at"] for each in operator.get("overview")["statuses"] if each["count"]
+        ]
+    )
+    assert ages == [operator.describe(id, "--json").json["continued_at"]]
+
+
+def test_overview_finds_callers_that_are_too_old_to_be_listed(operator: Operator) -> None:
+    outages.add("mail")
+    operator.client.send(pay_late)
+    for _ in range(100):
+        operator.client.send(send_receipt)
+    (waiting,) = operator.client.list(handler=pay_late)
+    operator.client.list(handler=pay_late).signal("paid", True)
+    operator.wait_until_idle()
+    outages.clear()
+    groups = operator.get("overview/failed")["groups"]
+    assert [(each["handler"], each["count"]) for each in groups] == [
+        ("send_receipt", 99),
+        ("pay_late", 1),
+    ]
+    assert (groups[1]["example"], len(groups[1]["calls"])) == (waiting.id, 1)
+
+
+def test_overview_counts_a_call_whose_failure_was_handled(operator: Operator) -> None:
+    operator.run_during_outage(ignore_failed_receipt)
+    (group,) = operator.get("overview/failed")["groups"]
+    assert (group["handler"], group["count"], group["calls"]) == ("send_receipt", 1, [])
 
 
 def test_next_step_of_describe_only_previews_a_call(operator: Operator) -> None:

@@ -4,6 +4,7 @@ Both count the first page of an invocation list. The counts therefore agree with
 link to, respect the caller's restrictions, and include nodes that run an older release.
 """
 
+from collections.abc import Iterable
 from functools import partial
 
 import msgspec
@@ -14,10 +15,11 @@ from perdure.admin.api.http.json_types import Count, Given, Time, given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.filters import HANDLER, SERVICE, UNRESOLVED
-from perdure.admin.api.invocations.invocation_json import Invocations
-from perdure.admin.api.invocations.listing import list_invocations
+from perdure.admin.api.invocations.invocation_json import Invocation, Invocations
+from perdure.admin.api.invocations.listing import list_invocations, read_by_id
 from perdure.admin.api.invocations.unresolved import group_of, message_of, task_of
 from perdure.admin.error_patterns import beginning_of, mask
+from perdure.core.ids import parse_invocation_id
 from perdure.core.limits import OVERVIEW_ROWS_MAX, OVERVIEW_SHARED_MS
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
@@ -36,11 +38,11 @@ _STATES = {
 ROUTES = Routes("reading")
 
 
-class FailedGroup(msgspec.Struct, kw_only=True):
+class SimilarFailures(msgspec.Struct, kw_only=True):
     """Unresolved failures of one handler or Django task that have the same cause.
 
-    `filter` selects exactly this group, in a list or a job. `example` is the ID of its newest
-    invocation, and `text` is that invocation's error. `has_other_messages` is true if the errors
+    `filter` selects that handler's failures with that cause, in a list or a job. `example` is the
+    ID of the newest invocation, and `text` is its error. `has_other_messages` is true if the errors
     differ in more than their numbers and IDs.
     """
 
@@ -53,6 +55,16 @@ class FailedGroup(msgspec.Struct, kw_only=True):
     filter: dict[str, str]
     count: Count = 0
     has_other_messages: bool = False
+
+
+class FailedGroup(SimilarFailures, kw_only=True):
+    """Failed requests of one handler or Django task that have the same cause.
+
+    `calls` groups the failed calls that they have awaited, directly or indirectly. These continue
+    along with their callers, and aren't included in `count`.
+    """
+
+    calls: list[SimilarFailures] = msgspec.field(default_factory=list[SimilarFailures])
 
 
 class FailedGroups(msgspec.Struct, kw_only=True):
@@ -118,29 +130,73 @@ def _restrictions(caller: Caller) -> object:
 
 async def _group_failures(context: Context, caller: Caller) -> FailedGroups:
     page = await _read_newest(context, caller, _STATES["failed"])
-    groups: dict[str, FailedGroup] = {}
-    for row in page.invocations:
-        error = group_of(row)
-        if error not in groups:
-            task = task_of(row)
-            # A retry skips cancelled invocations unless its filter asks for them.
-            result = "cancelled" if row.cancel_reason == "deadline" else "failed"
-            target = {"service": row.service} | ({"key": task} if task else {})
-            groups[error] = FailedGroup(
-                service=row.service,
-                handler=row.handler,
-                task=given(task),
-                text=beginning_of(message_of(row)),
-                example=row.id,
-                last_at=row.modified_at,
-                filter=target | {"result": result, "error": error},
-            )
-        group = groups[error]
-        group.count += 1
-        group.has_other_messages |= mask(beginning_of(message_of(row))) != mask(group.text)
-        group.last_at = max(group.last_at, row.modified_at)
-    largest = sorted(groups.values(), key=lambda each: -each.count)
-    return FailedGroups(groups=largest, is_complete=_is_complete(page))
+    failures = {row.id: row for row in page.invocations}
+    # A call is newer than its caller, so a full page may have room for the call alone.
+    unlisted = {id for row in page.invocations for id in row.left_to or () if id not in failures}
+    failures |= await _read_failed(context, caller, unlisted)
+    by_request: dict[str, list[Invocation]] = {}
+    for row in failures.values():
+        by_request.setdefault(_find_request(row, failures).id, []).append(row)
+    groups: list[FailedGroup] = []
+    for requests in _by_error(failures[id] for id in by_request):
+        calls = (call for row in requests for call in by_request[row.id] if call is not row)
+        fields = msgspec.structs.asdict(_summarize(requests))
+        groups.append(FailedGroup(**fields, calls=[*map(_summarize, _by_error(calls))]))
+    return FailedGroups(groups=groups, is_complete=_is_complete(page))
+
+
+async def _read_failed(context: Context, caller: Caller, ids: set[str]) -> dict[str, Invocation]:
+    """Looks up those of some callers that have failed or missed their deadline."""
+    wanted = [*map(parse_invocation_id, sorted(ids)[:OVERVIEW_ROWS_MAX])]
+    found, _ = await read_by_id(context, wanted, limited_viewer(caller))
+    rows = (msgspec.convert(each, Invocation) for each in found.values())
+    return {
+        row.id: row
+        for row in rows
+        if row.result and (row.result.outcome == "failed" or row.cancel_reason == "deadline")
+    }
+
+
+def _find_request(row: Invocation, failures: dict[str, Invocation]) -> Invocation:
+    """Returns the failed caller that a call has to continue with, or else ``row`` itself."""
+    seen = {row.id}  # Calls that share a unique key can form a cycle.
+    request = row
+    while request.left_to:
+        # The direct caller comes first, because it may have been sent by the others.
+        ids = (request.invoked_by_id or "", *request.left_to)
+        if (above := next((failures[id] for id in ids if id in failures), None)) is None:
+            break
+        if above.id in seen:
+            return row
+        seen.add(above.id)
+        request = above
+    return request
+
+
+def _by_error(rows: Iterable[Invocation]) -> list[list[Invocation]]:
+    """Groups failures by handler and cause, with the largest group first."""
+    groups: dict[str, list[Invocation]] = {}
+    for row in sorted(rows, key=lambda each: each.created_at, reverse=True):
+        groups.setdefault(group_of(row), []).append(row)
+    return sorted(groups.values(), key=len, reverse=True)
+
+
+def _summarize(rows: list[Invocation]) -> SimilarFailures:
+    newest, task = rows[0], task_of(rows[0])
+    # A retry skips cancelled invocations unless its filter asks for them.
+    result = "cancelled" if newest.cancel_reason == "deadline" else "failed"
+    target = {"service": newest.service} | ({"key": task} if task else {})
+    return SimilarFailures(
+        service=newest.service,
+        handler=newest.handler,
+        task=given(task),
+        text=beginning_of(message_of(newest)),
+        example=newest.id,
+        last_at=max(row.modified_at for row in rows),
+        filter=target | {"result": result, "error": group_of(newest)},
+        count=len(rows),
+        has_other_messages=len({mask(beginning_of(message_of(row))) for row in rows}) > 1,
+    )
 
 
 async def _count_by_handler(

@@ -59,6 +59,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Status,
     Suspended,
+    continued_at_ms,
     object_of,
     split_status_key,
 )
@@ -236,7 +237,8 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
                 shown = public_status(status, session)
                 if status is Status.QUEUED and (queued := store.invocations.get(id)) is not None:
                     shown = status_of(queued, None)
-                tally.count(shown, created_at_ms, id)
+                continued_ms = continued_at_ms(row.spec) if row is not None else 0
+                tally.count(shown, continued_ms or created_at_ms, id)
                 if row is not None:
                     _inspect(store, tally, id, row, shown, session)
                 elif not rows_left:
@@ -245,6 +247,7 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
             if left < 0:
                 tally.end_early(name for name in STATUSES if status in stored_statuses([name]))
                 break
+    tally.correct_oldest(store.invocations.get)
     tally.deadlocks = _inspect_holders(context, tally, viewer)
     return tally.totals()
 

@@ -3,7 +3,7 @@
 Each partition counts its own invocations, up to a limit, and the results are then merged.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 from msgspec import UNSET
@@ -14,7 +14,7 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.error_patterns import beginning_of, pattern_of
 from perdure.admin.invocation_status import STATUSES, PublicStatus
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.tables.invocations import Invocation, Target
+from perdure.engine.tables.invocations import Invocation, Target, continued_at_ms
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.objects import Lock
 
@@ -172,6 +172,12 @@ class TotalsAccumulator:
         oldest = self._oldest.get(status)
         if oldest is None or created_at_ms < oldest[0]:
             self._oldest[status] = created_at_ms, id
+
+    def correct_oldest(self, read: Callable[[InvocationId], Invocation | None]) -> None:
+        """Excludes the time spent failed from the ages that came from the index alone."""
+        for status, (since_ms, id) in self._oldest.items():
+            if (row := read(id)) is not None:
+                self._oldest[status] = continued_at_ms(row.spec) or since_ms, id
 
     def end_early(self, statuses: Iterable[PublicStatus]) -> None:
         """Records that the scan hit its limit, so the counts for ``statuses`` are lower bounds."""

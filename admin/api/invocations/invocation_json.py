@@ -125,6 +125,8 @@ class Invocation(msgspec.Struct, kw_only=True):
     - `continued_at` is when the invocation last continued from a failure under its own ID.
       Durations and waits are measured from then.
     - `has_incomplete_saga` is true if a compensation has failed or was skipped.
+    - `left_to` lists the callers to retry instead of a call that they have awaited. It is set only
+      in a list of `result=unresolved`.
     """
 
     id: str
@@ -166,6 +168,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     rerun_as: Given[str] = UNSET
     has_incomplete_saga: Given[bool] = UNSET
     continued_at: Given[Time] = UNSET
+    left_to: Given[list[str]] = UNSET
 
 
 class Invocations(msgspec.Struct, kw_only=True):

@@ -278,7 +278,7 @@ async def _read_run(
             if row is not None and criteria.admits(row):
                 document = read(invocation, row)
                 if criteria.admits_shown(document) and not (
-                    repeated and await repeated.includes(invocation, row)
+                    repeated and await repeated.examine(invocation, row, document)
                 ):
                     page.add(document)
                     sort_keys.append(sort_key)

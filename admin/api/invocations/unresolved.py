@@ -12,8 +12,11 @@ import msgspec
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.rerun_safety.repeated_calls import (
-    DONE,
+    NEVER,
+    Repetition,
     calls_of,
+    combine,
+    find_original,
     find_repetition,
     has_been_stopped,
 )
@@ -63,22 +66,35 @@ class RepeatedCalls:
         self._context = context
         self._is_reachable = True
 
-    async def includes(self, id: InvocationId, row: invocations.Invocation) -> bool:
+    async def examine(
+        self, id: InvocationId, row: invocations.Invocation, shown: Invocation
+    ) -> bool:
         """Returns whether all calls to a local invocation are known to have been repeated.
+
+        If they were awaited, and have yet to be repeated, this sets ``shown.left_to``.
 
         Once a caller is unreachable, the rest of the page counts as unresolved, so that an outage
         neither hides failures nor delays each row.
         """
         context = self._context
-        calls, is_complete = calls_of(context, id, row)
+        store = context.gateway.store(partition_key_of(id))
+        origin, original = find_original(store, id, row)
+        calls, is_complete = calls_of(context, origin, original)
         if not is_complete or not self._is_reachable:
             return False
-        is_stopped = has_been_stopped(context.gateway.store(partition_key_of(id)), id)
+        is_stopped = has_been_stopped(store, id)
+        found: list[Repetition] = []
         try:
             async with asyncio.timeout(_CALLER_TIMEOUT_S):
                 for call in calls:
-                    if (await find_repetition(context, call, row, is_stopped)).state != DONE.state:
+                    found.append(await find_repetition(context, call, original, is_stopped))
+                    if found[-1].state == NEVER.state:
                         return False
         except (PerdureError, TimeoutError):
             self._is_reachable = False
-        return self._is_reachable
+            return False
+        callers = combine(found).caller_ids
+        if callers and all(call.is_awaited for call in calls):
+            shown.left_to = [*callers]
+        # A rerun that has failed counts in its own right, whatever became of the original call.
+        return origin == id and not callers

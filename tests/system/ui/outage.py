@@ -5,7 +5,17 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from perdure import Retry, Service, StepFailed, TerminalError, Workflow, current_step, handler, step
+from perdure import (
+    Retry,
+    Saga,
+    Service,
+    StepFailed,
+    TerminalError,
+    Workflow,
+    current_step,
+    handler,
+    step,
+)
 
 billing = Service("Billing")
 
@@ -55,6 +65,19 @@ async def invoice_or_refund() -> None:
     except StepFailed:
         await refund()
         raise
+
+
+@billing.handler
+async def checkout() -> None:
+    await renew()
+
+
+@billing.handler
+async def invoice_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(refund)
+        await charge()
+        await send_receipt()
 
 
 @billing.handler

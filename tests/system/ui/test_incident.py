@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from tests.support.polling import wait_for
@@ -24,15 +23,14 @@ def wait_until_listed(running: RunningProgram, query: str, count: int) -> None:
     wait_for(lambda: len(running.admin("GET", path)["invocations"]), lambda found: found == count)
 
 
-def retry(visitor: Visitor, text: str, count: int) -> Any:
-    """Starts over the overview's group that contains ``text``, and returns the job's page."""
+def retry(visitor: Visitor, text: str, count: int) -> None:
+    """Starts over the overview's group that contains ``text``."""
     page = visitor.open("")
     row = page.get_by_role("table", name="Failed").get_by_role("row").filter(has_text=text)
     row.get_by_role("button", name="Start over").click()
     page.get_by_text(f"{count} will start over.").wait_for()
     page.locator("dialog button[type=submit]").click()
     page.get_by_role("heading", name="done").wait_for()
-    return page
 
 
 def test_links_lead_from_the_overview_to_a_successful_retry(
@@ -88,7 +86,10 @@ def test_failed_call_is_retried_through_its_caller(
     running.shop.call("Office/tolerate", "torn")
     wait_until_listed(running, "result=unresolved", 3)
     (tmp_path / "repaired").touch()
-    retry(visitor, "torn", 0).get_by_text("carried on").first.wait_for()
+    page = visitor.open("")
+    page.get_by_role("row").filter(has_text="torn").get_by_text("Start over").click()
+    page.get_by_role("dialog").get_by_text("carried on").wait_for()
+    assert page.locator("dialog button[type=submit]").is_disabled()
     retry(visitor, "Office/forward", 1)
     wait_until_listed(running, "result=unresolved", 1)
 

@@ -61,6 +61,60 @@ def test_most_prominent_button_charges_nobody_twice(
     assert count_effects(tmp_path) == (50, 50)
 
 
+def test_overview_counts_and_continues_requests_rather_than_their_calls(
+    visitor: Visitor, running: RunningProgram, tmp_path: Path
+) -> None:
+    for _ in range(5):
+        running.shop.send("Billing/checkout/send")
+    wait_until_listed(running, "result=unresolved", 15)
+    (tmp_path / "repaired").touch()
+    page = visitor.open("")
+    page.get_by_role("heading", level=1, name="5 invocations have failed").wait_for()
+    table = page.get_by_role("table", name="Failed")
+    request, *calls = table.locator(".name-cell").all_inner_texts()
+    assert (request, {*calls}) == ("Billing/checkout", {"Billing/renew", "Billing/invoice"})
+    assert table.get_by_role("button").all_inner_texts() == ["Continue from failure", "Start over"]
+    page.screenshot(path=PICTURES / "recovery-calls.png")
+    table.get_by_role("button").first.click()
+    confirm(page, "5 will continue, along with 10 failed calls.")
+    wait_until_listed(running, "result=succeeded", 15)
+    assert count_effects(tmp_path) == (5, 5)
+
+
+def test_page_shows_the_first_failure_after_continuing(
+    visitor: Visitor, running: RunningProgram, tmp_path: Path
+) -> None:
+    id = running.shop.send("Billing/invoice/send")
+    wait_until_listed(running, "result=failed", 1)
+    (tmp_path / "repaired").touch()
+    page = visitor.open(f"invocations/{id}")
+    page.get_by_role("button", name="Continue from failure").click()
+    confirm(page, "1 will continue.")
+    page.get_by_role("heading", level=1, name="Succeeded after").wait_for()
+    assert (
+        "the mail server is down" in page.get_by_role("region", name="First failure").inner_text()
+    )
+    page.get_by_role("heading", name="Step send_receipt failed").wait_for(state="detached")
+    page.screenshot(path=PICTURES / "recovery-continued.png")
+    page.get_by_role("button", name="Failed, then continued").click()
+    page.locator(".step-detail").get_by_text("the mail server is down").wait_for()
+
+
+def test_restarted_saga_is_announced_and_linked(
+    visitor: Visitor, running: RunningProgram, tmp_path: Path
+) -> None:
+    id = running.shop.send("Billing/invoice_in_saga/send")
+    wait_until_listed(running, "result=failed", 1)
+    (tmp_path / "repaired").touch()
+    page = visitor.open(f"invocations/{id}")
+    page.get_by_role("button", name="Continue from failure").click()
+    confirm(page, "1 with a warning: a saga's block runs again")
+    (rerun,) = wait_until_listed(running, "result=succeeded", 1)
+    page.locator(".outcome").get_by_role("link").click()
+    page.get_by_role("heading", level=1, name="Succeeded after").wait_for()
+    assert rerun != id and page.url.endswith(rerun)
+
+
 def test_starting_a_group_over_says_what_it_repeats(
     visitor: Visitor, running: RunningProgram, tmp_path: Path
 ) -> None:
@@ -96,6 +150,7 @@ def test_failed_invocation_offers_both_recoveries(
     page.locator(".outcome.good").wait_for()
     (rerun,) = wait_until_listed(running, "result=succeeded", 1)
     assert count_effects(tmp_path) == (charges, 1)
+    assert (rerun == id) == (charges == 1 or target.startswith("Order"))
     if rerun != id:
         page.locator(".outcome").get_by_role("link").click()
     page.get_by_role("heading", level=1, name="Succeeded after").wait_for()
@@ -139,8 +194,8 @@ def test_including_a_skipped_invocation_still_continues(
     (tmp_path / "repaired").touch()
     page = visitor.open("invocations?view=finished")
     page.get_by_role("button", name="Bulk action").click()
-    confirm(page, "0 will continue.")
-    page.get_by_role("region", name="Skipped").get_by_text("carried on").click()
+    page.get_by_text("0 will continue.").wait_for()
+    assert page.locator("dialog button[type=submit]").is_disabled()
     page.get_by_role("button", name="Include anyway").click()
     confirm(page, "1 will continue.")
     wait_until_listed(running, "result=succeeded", 2)

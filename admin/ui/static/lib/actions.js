@@ -21,8 +21,8 @@ export const ACTIONS = {
   pause: { verb: "pause", title: "Pause", done: "Paused" },
   continue: {
     ...{ verb: "continue", title: "Continue from failure", done: "Continued", isMain: true, button: "Continue" },
-    question: "Completed steps keep their results, and a failed step runs again with the same idempotency key, on the latest version. "
-      + "Only a saga that has compensated runs again from its start.",
+    question: "An invocation keeps its ID and its recorded results, and a failed step runs again with the same idempotency key, on the latest version. "
+      + "However, a saga's block that has been compensated runs again in full.",
   },
   "start-over": {
     ...{ verb: "restart-as-new", query: { from_entry: "0" }, title: "Start over", done: "Started over", isDanger: true, button: "Start over" },

@@ -8,7 +8,7 @@ import { capital, withoutIds } from "../lib/sentences.js";
 import { duration } from "../lib/times.js";
 import { Actions } from "../parts/actions.js";
 import { path, useData } from "../parts/api.js";
-import { CurrentFailure } from "../parts/attempts.js";
+import { CurrentFailure, FirstFailure } from "../parts/attempts.js";
 import { Ago, At, Heading, Id, Missing, Problems, Status } from "../parts/basics.js";
 import { Callers } from "../parts/callers.js";
 import { Chain } from "../parts/chain.js";
@@ -34,7 +34,7 @@ export default function Invocation({ parts }) {
   const data = useData(path`perdure/invocations/${id}` + `?last=${NEWEST}`, { every: POLL_MS, topics });
   const found = data.value;
   const isOver = found?.status === "completed";
-  const why = useData(found && path`perdure/invocations/${id}/why`, { every: isOver ? 0 : POLL_MS, topics: isOver ? "" : topics });
+  const why = useData(found && path`perdure/invocations/${id}/why`, { every: isOver ? 0 : POLL_MS, topics: isOver ? "" : topics, revision: found?.run_number });
   const times = useTimes(found);
   const isStuck = found?.status === "paused" || found?.status === "backing-off";
   const latest = useData(isStuck && found.deployment ? path`services/${found.service}` : null, { every: 15_000 }).value?.deployment_id;
@@ -61,6 +61,7 @@ export default function Invocation({ parts }) {
         <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
         <${Chain} why=${why.value} id=${id} onDone=${reload} />
         <${CurrentFailure} invocation=${found} times=${times} />
+        <${FirstFailure} invocation=${found} />
         <${Children} key=${runKey(found)} invocation=${found} isCut=${found.journal?.[0]?.index > 0} within="" />
         <${Streams} id=${id} isOver=${isOver} />
       </div>
@@ -102,7 +103,7 @@ function Subject({ of }) {
 /** The headline that explains an invocation's status. @param {{ of: any, why?: any }} props */
 export function Verdict({ of, why }) {
   if (of.status === "completed") {
-    const took = duration(Date.parse(of.completed_at) - Date.parse(of.created_at));
+    const took = duration(Date.parse(of.completed_at) - Date.parse(of.continued_at ?? of.created_at));
     if (of.cancel_reason) return html`<${Headline} text=${capital(of.reason.sentence).replace(/;|$/, `, after ${took}$&`)} />`;
     const failure = of.result?.kind === "failure" ? `: ${of.result.message ?? ""}` : "";
     return html`<${Headline} text=${`${capital(statusOf(of))} after ${took}${failure}`} />`;
@@ -144,6 +145,7 @@ function Facts({ of, times }) {
   const facts = [
     ["ID", html`<${Id} id=${of.id} />`],
     ["Created", html`<${At} at=${of.created_at} /> <span class="muted">(<${Ago} at=${of.created_at} />)</span>`],
+    ["Continued", of.continued_at && html`<${At} at=${of.continued_at} />`],
     ["Completed", of.completed_at && html`<${At} at=${of.completed_at} />`],
     ["Starts", of.scheduled_at && of.status === "scheduled" && html`<${At} at=${of.scheduled_at} />`],
     ["Deadline", of.deadline_at && html`<${At} at=${of.deadline_at} />`],

@@ -150,20 +150,21 @@ export async function drawWithData(loading, draw) {
 
 /** @typedef {{ value: any, error: Error | null, isStale?: boolean, reload: () => void }} Data  `isStale` is true if the value belongs to the previous target. */
 
-/** @typedef {{ target: string | null, value: any, error: Error | null }} State */
+/** @typedef {{ target: string | null, revision: number, value: any, error: Error | null }} State */
 
 /**
  * Fetches data, and refreshes it while the page is visible and live updates are on. While a new
  * target is loading, `value` is null, or the previous value if `keeps` is set.
  * @param {string | null} target  Null disables fetching.
- * @param {{ every?: number, keeps?: boolean, topics?: string }} [options]
+ * @param {{ every?: number, keeps?: boolean, topics?: string, revision?: number }} [options]
  *   `every` is the polling interval without hints, or 0 to load once.
  *   `topics` is a comma-separated list of the hints that trigger a refresh.
+ *   A change of `revision` discards the value and loads it again, even if it isn't being polled.
  * @returns {Data}
  */
-export function useData(target, { every = POLL_MS, keeps = false, topics = "" } = {}) {
+export function useData(target, { every = POLL_MS, keeps = false, topics = "", revision = 0 } = {}) {
   const first = early.get(target ?? "");
-  const [state, setState] = useState(/** @type {State} */ ({ target, value: first?.found?.value ?? null, error: null }));
+  const [state, setState] = useState(/** @type {State} */ ({ target, revision, value: first?.found?.value ?? null, error: null }));
   const reload = useRef(() => {});
   const isLive = settings.value.live;
   // A layout effect runs before the browser paints, so the request starts sooner.
@@ -190,13 +191,13 @@ export function useData(target, { every = POLL_MS, keeps = false, topics = "" } 
       isHinted = false;
       try {
         const { text, value } = await (reading ?? read(wanted, abort.signal, former));
-        if (!abort.signal.aborted && text !== former) setState({ target, value, error: null });
+        if (!abort.signal.aborted && text !== former) setState({ target, revision, value, error: null });
         former = text;
       } catch (error) {
         if (abort.signal.aborted) return;
         former = "";
         if (error instanceof ApiError) {
-          setState((former) => ({ target, value: former.target === target ? former.value : null, error }));
+          setState((former) => ({ target, revision, value: former.target === target && former.revision === revision ? former.value : null, error }));
         } else {
           silentSince.value ??= Date.now();
           wait = RETRY_MS;
@@ -230,10 +231,10 @@ export function useData(target, { every = POLL_MS, keeps = false, topics = "" } 
       unwatch();
       document.removeEventListener("visibilitychange", onSeen);
     };
-  }, [target, every, isLive, topics]);
+  }, [target, every, isLive, topics, revision]);
   const isCurrent = state.target === target;
   return {
-    value: isCurrent || keeps ? state.value : null,
+    value: (isCurrent || keeps) && state.revision === revision ? state.value : null,
     error: isCurrent ? state.error : null,
     isStale: !isCurrent,
     reload: () => reload.current(),

@@ -13,6 +13,7 @@ import { html } from "./html.js";
 import { Icon } from "./icons.js";
 import { Phases, PHASES } from "./timeline.js";
 
+const CONTINUATION = "continued";
 const ATTEMPTS = "attempts";
 const POLL_MS = 10_000;
 
@@ -39,6 +40,37 @@ export function CurrentFailure({ invocation, times }) {
       <span class="muted">attempt ${grouped(attempt.number)}, <${At} at=${attempt.ended_at} />${workerOf(attempt)}</span></header>
     <${Failure} of=${attempt} isBrief=${true} />
   </section>`;
+}
+
+/** The error with which a continued invocation first ended. @param {{ invocation: any }} props */
+export function FirstFailure({ invocation: { first_failure: failure, continued_at: continued } }) {
+  if (!failure) return null;
+  return html`<section class="current-failure" aria-label="First failure">
+    <header class="section-head"><h2>First failure</h2>
+      <span class="muted">at <${At} at=${failure.at} />${continued && html`, continued at <${At} at=${continued} />`}</span></header>
+    <${Failure} of=${failure} />
+  </section>`;
+}
+
+/** The timeline's row for the time from the first failure until the invocation last continued.
+ * @param {{ timeline: Timeline, toggle: (row: string) => void }} props */
+export function Continuation({ timeline: { invocation, open, scale, view }, toggle }) {
+  const isOpen = open === CONTINUATION;
+  const [failed, continued] = [invocation.first_failure.at, invocation.continued_at].map(Date.parse);
+  const bar = seen(view, placeOf(scale, failed), placeOf(scale, continued));
+  return html`<tr class=${isOpen ? "open" : ""}>
+      <td class="step-name">
+        <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(CONTINUATION)}>
+          <${Icon} name="failing" class="bad" /><span class="step-text">Failed, then continued</span>
+        </button>
+      </td>
+      <td class="bars" aria-hidden="true"><span class="track">${bar && html`<span class="bar-retry" style=${bar}></span>`}</span></td>
+      <td class="end number"><${At} at=${invocation.first_failure.at} /></td>
+      <td class="end number">${duration(continued - failed)}</td>
+    </tr>
+    ${isOpen && html`<tr class="detail"><td colspan="4"><div class="step-detail">
+      <${Failure} of=${invocation.first_failure} /><p class="muted">Continued at <${At} at=${invocation.continued_at} />.</p>
+    </div></td></tr>`}`;
 }
 
 /** @param {{ failed: number, interrupted: number }} props */

@@ -24,23 +24,24 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
   // The list behind the dialog keeps updating, but the job must get the selection that was previewed.
   const [selection] = useState(ids.length ? { ids } : { filter });
   const [verb, setVerb] = useState(first);
-  const [known, setPreview] = useState({ verb, preview: /** @type {any} */ (null) });
-  const preview = known.verb === verb ? known.preview : null;
+  const [included, setIncluded] = useState(include);
+  const [known, setPreview] = useState({ verb, included, preview: /** @type {any} */ (null) });
+  const preview = known.verb === verb && known.included === included ? known.preview : null;
   const [typed, setTyped] = useState("");
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
   const [isLatest, setLatest] = useState(false);
   const version = verb === "resume" && isLatest ? { deployment: "latest" } : {};
-  const wanted = { verb, ...selection, ...version, ...(verb in RETRIES ? { include } : {}) };
+  const wanted = { verb, ...selection, ...version, ...(verb in RETRIES ? { include: included } : {}) };
 
   useEffect(() => {
     const abort = new AbortController();
     setError("");
-    send("POST", "perdure/jobs", { ...wanted, dry_run: true }, abort.signal).then((preview) => setPreview({ verb, preview }), (problem) => {
+    send("POST", "perdure/jobs", { ...wanted, dry_run: true }, abort.signal).then((preview) => setPreview({ verb, included, preview }), (problem) => {
       if (!abort.signal.aborted) setError(problem.message);
     });
     return () => abort.abort();
-  }, [verb]);
+  }, [verb, included]);
 
   /** @param {Event} event */
   async function submit(event) {
@@ -65,12 +66,12 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
   const number = String(preview?.count);
   const forecast = preview?.retry;
   const affected = forecast && !forecast.has_more ? forecast.done : preview?.count;
-  // The job's page is where a skip can be overridden, so only a skip that can't be makes the job pointless.
-  const isRefused = isSingle && affected === 0 && !forecast?.skips.some((/** @type {any} */ each) => each.include);
+  // A retry can have work to do although it starts no invocation, such as repeating a compensation.
+  const isPointless = affected === 0 && !preview.has_more && !forecast?.warnings.length;
   return html`<${Dialog} title=${isSingle ? `${title}?` : "Bulk action"} onClose=${onClose}>
     <form onSubmit=${submit}>
       ${!isSingle && html`<label class="field">Action
-        <select value=${verb} onChange=${(/** @type {any} */ event) => setVerb(event.target.value)}>
+        <select value=${verb} onChange=${(/** @type {any} */ event) => (setVerb(event.target.value), setIncluded(include))}>
           ${VERBS.map((each) => html`<option value=${each}>${JOB_ACTIONS[each].title}</option>`)}
         </select>
       </label>`}
@@ -83,8 +84,9 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
         ${(selection.ids || !forecast) && preview.skips?.map((/** @type {any} */ each) => html`<p class="muted">${grouped(each.count)} will be skipped: ${each.reason}.</p>`)}
         ${forecast && html`<ul class="plain" aria-label="Forecast">
           <li>${grouped(forecast.done)}${forecast.has_more ? " or more" : ""} ${RETRIES[verb]}${forecast.callees ? `, along with ${counted(forecast.callees, "failed call")}` : ""}.</li>
-          ${Object.entries(FORECASTS).map(([name, words]) => forecast[name].map((/** @type {any} */ each) => html`<li class="muted">
-            ${grouped(each.count)} ${words}: ${each.reason}<${LeftTo} note=${each} /></li>`))}
+          ${Object.entries(FORECASTS).map(([name, words]) => forecast[name].map((/** @type {any} */ each) => html`<li class=${name === "warnings" ? "" : "muted"}>
+            ${grouped(each.count)} ${words}: ${each.reason}<${LeftTo} note=${each} />
+            ${each.include && html`<p><button type="button" onClick=${() => setIncluded([...included, each.include])}>Include anyway</button></p>`}</li>`))}
         </ul>`}
       </div>`}
       ${isTyped && html`<label class="field">Type ${number} to confirm
@@ -93,7 +95,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <div class="dialog-buttons">
         <button type="button" onClick=${onClose}>Back</button>
-        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || isRefused || (isTyped && typed !== number)}>
+        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || isPointless || (isTyped && typed !== number)}>
           ${verb === "continue" ? JOB_ACTIONS.continue.button : title}${affected && !isSingle ? ` ${grouped(affected)}${preview.has_more ? "+" : ""}` : ""}
         </button>
       </div>

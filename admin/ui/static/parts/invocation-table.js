@@ -47,7 +47,7 @@ export const COLUMNS = [
 
 /** A short explanation of an invocation's status. @param {{ of: any }} props */
 function Why({ of }) {
-  if (of.reason.code === "succeeded") return html`in <${Took} from=${of.created_at} to=${of.completed_at} />`;
+  if (of.reason.code === "succeeded") return html`in <${Took} from=${of.continued_at ?? of.created_at} to=${of.completed_at} />`;
   const { blocker, short } = of.reason;
   return html`${blocker && html`<strong class="bad">held up by a ${blocker} call: </strong>`}<${Sentence} text=${short} isShort=${true} />`;
 }

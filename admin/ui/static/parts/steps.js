@@ -10,7 +10,7 @@ import { grouped } from "../lib/sizes.js";
 import { placeOf, seen, stretches } from "../lib/timeline.js";
 import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
-import { Attempts, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
+import { Attempts, Continuation, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
 import { AwaitedSignals, useOlderAwaited } from "./awaited.js";
 import { At, Id, Missing, Name, Status, Target, Took } from "./basics.js";
 import { ChildRows, ChildState, Children, childOf, useTroubledCalls } from "./children.js";
@@ -106,8 +106,10 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen, (index) => failedSteps.has(index) || Boolean(findings?.commands.get(index)?.has_changed));
     return [steps.length, Object.entries(Object.groupBy(steps, ({ index }) => Math.floor(index / CHUNK)))];
   }, [all, showsState, isOnlyFailed, failedSteps, wanted, chosen, findings]);
+  const hasContinued = Boolean(invocation.first_failure && invocation.continued_at);
   const scale = useMemo(() => {
     const moments = [...all.flatMap(({ began, ended }) => [began, ended ?? end]), ...phases.flatMap(({ began, ended }) => [began, ended])];
+    if (hasContinued) moments.push(Date.parse(invocation.first_failure.at), Date.parse(invocation.continued_at));
     return stretches([Date.parse(invocation.created_at), ...moments.filter((at) => at <= end), end], isToScale);
   }, [all, phases, end, isToScale]);
   const timeline = useMemo(
@@ -132,7 +134,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     ${!within && inspection}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
-      <span class="muted"><${Took} from=${invocation.created_at} to=${until} />${until ? "" : " so far"}</span>
+      <span class="muted"><${Took} from=${invocation.continued_at ?? invocation.created_at} to=${until} />${invocation.continued_at ? " since it continued" : until ? "" : " so far"}</span>
       <span class="space"></span>
       ${isLong && html`<input type="search" class="short" placeholder="Find a step" aria-label="Find a step" value=${text}
         onInput=${(/** @type {any} */ event) => setText(event.target.value)} />`}
@@ -150,6 +152,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     </p>`}
     <table class="rows timeline" ref=${area}>
       <thead><tr><th>Step</th><th class="bars"><${Strip} phases=${phases} scale=${scale} view=${view} show=${show} /></th><th class="end">Started</th><th class="end">Duration</th></tr></thead>
+      ${hasContinued && html`<tbody><${Continuation} timeline=${timeline} toggle=${(/** @type {string} */ row) => toggle(timeline, row)} /></tbody>`}
       ${phases.length > 0 && html`<tbody><${Attempts} timeline=${timeline} toggle=${(/** @type {string} */ row) => toggle(timeline, row)} /></tbody>`}
       ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} isPinned=${Number(number) === Math.floor(chosen / CHUNK)} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
@@ -242,7 +245,7 @@ function SavedValues({ step, journal }) {
 export function useTimes(invocation) {
   const { id, status } = invocation ?? {};
   const options = status === "completed" ? { every: 0 } : { every: TIMES_MS, topics: `invocation:${id}` };
-  return useData(id ? path`perdure/invocations/${id}/times` : null, { ...options, keeps: true }).value;
+  return useData(id ? path`perdure/invocations/${id}/times` : null, { ...options, keeps: true, revision: invocation?.run_number }).value;
 }
 
 /** A callee's steps, on a separate time scale. @param {{ id: string, within: string }} props */
