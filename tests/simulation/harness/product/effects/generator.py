@@ -426,10 +426,13 @@ class _Generator:
         if dice.random() < 0.25:  # The message arrives in the part that continuing discards.
             wait = t.Approval(token()) if target == "workflow" else t.Receive(token())
             fan_out = t.Try(token(), (fan_out,), (wait, t.Raise(token())))
-        send = t.Call(token(), (t.Sleep(token(), 40), t.Book(token())), mode="send")
+        sends = tuple(
+            t.Call(token(), (t.Sleep(token(), 40), t.Book(token())), each, "send")
+            for each in ("service", "workflow") * dice.randrange(2)
+        )
         waits = [t.Receive(token()) for _ in range(dice.randint(1, 3))]
         waits += [t.Approval(token())] * (target == "workflow")
-        body = (send,) * dice.randrange(2) + (fan_out, *waits, t.Sleep(token(), 6), self._book())
+        body = (*sends, fan_out, *waits, t.Sleep(token(), 6), self._book())
         sharing = "idempotency" if target == "service" and dice.random() < 0.3 else None
         root = call = t.Call(token(), body, target, sharing=sharing)
         if dice.random() < 0.3:
@@ -441,11 +444,11 @@ class _Generator:
         early += [s.Approve(call.token, after=self._pause() / 2)] * (target == "workflow")
         requests: list[Action] = [s.Signal(call.token, by_original_id=True, after=0.5)]
         if dice.random() < 0.6:
-            verb = dice.choice(("cancel", "kill", "kill") if send in body else ("cancel", "kill"))
+            verb = dice.choice(("cancel", "kill", "kill") if sends else ("cancel", "kill"))
             stopped = dice.choice((root, call))
             requests.append(s.Manage(verb, stopped.token, True, after=self._pause() / 2))
         requests.append(s.Await(call.token))
-        if send in body and dice.random() < 0.8:  # The repair would wait for the send to end.
+        if sends and dice.random() < 0.8:  # The repair would wait for the sends to end.
             early += [s.Fix(after=12), s.Retry(from_failure=True), *requests]
             requests = []
         return s.Story(root, (*early,), self._pause()), requests
