@@ -244,6 +244,20 @@ def test_stopping_a_continued_caller_stops_its_call(target, is_killed: bool) -> 
     harness.check()
 
 
+def test_keyed_call_stops_with_the_only_caller_that_has_continued() -> None:
+    harness = upgraded()
+    starter, joiner, callee = harness.invoke(), harness.invoke(), harness.new_id()
+    for caller in (starter, joiner):
+        harness.effects(caller, e.call(2, callee, e.OTHER, idempotency_key="k"))
+    fail_in_step(harness, callee)
+    for caller in (starter, joiner):
+        harness.end(caller, e.output_failure(500, "no"))
+    resume(harness, callee, serves_caller=True)
+    resume(harness, joiner, 3)
+    harness.operate(Kill, joiner)
+    assert harness.status(callee) == "completed"
+
+
 def test_full_queue_does_not_reject_a_continued_invocation() -> None:
     harness, flow = upgraded(), FlowControl("", pools=("@mail",))
     harness.set_rules(**{"@mail": Rule(1, queue=1)})
