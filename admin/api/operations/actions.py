@@ -352,14 +352,19 @@ async def rerun(
         return None  # another request won the race, or the workflow has been started again
     if command.interrupts and is_outdated:
         raise Conflict(f"the run of {text} has just ended: check its status before you rerun it")
-    if outcome is OperatorResult.JOURNAL_TOO_SHORT:
-        raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
-    if outcome is OperatorResult.NOT_RESTARTABLE:
-        raise Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     if isinstance(outcome, OperatorResult):
-        raise _rejection(target, "restart-as-new", outcome)
+        raise _rejection_of_rerun(target, outcome)
     log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(command.new_id))
     return command.new_id
+
+
+def _rejection_of_rerun(target: InvocationId, outcome: OperatorResult) -> PerdureError:
+    text = format_invocation_id(target)
+    if outcome is OperatorResult.JOURNAL_TOO_SHORT:
+        return Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
+    if outcome is OperatorResult.NOT_RESTARTABLE:
+        return Unprocessable(f"an earlier call of {text} never started: rerun from that call")
+    return _rejection(target, "restart-as-new", outcome)
 
 
 def _is_unchanged(row: Invocation, checked: Completed) -> bool:
