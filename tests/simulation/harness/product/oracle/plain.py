@@ -169,12 +169,15 @@ class _Handler(Interpreter):
         """Holds back a failure while the remaining steps keep producing results."""
         LINK.set(None)  # These timers aren't the handler's own.
         siblings, failed_at = self._siblings, self._loop.time()
+        # A result that arrives just at the limit is a tie, so the limit must move either way.
+        shift = self._loop.latency() - self._loop.latency()
         while not (siblings.is_cancelled or siblings.is_cancel_pending):
             due = min(max(failed_at, self._result_at) + _QUIET_S, failed_at + _WAIT_MAX_S)
+            due += shift
             if self._loop.time() >= due or all(map(self.link.is_stopping, self._working)):
                 return
             self._progress.clear()
-            timer = self._loop.call_at(due + self._loop.latency(), self._progress.set)
+            timer = self._loop.call_at(due, self._progress.set)
             await self._progress.wait()
             timer.cancel()
 
