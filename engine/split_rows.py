@@ -331,4 +331,6 @@ DIVISIONS: dict[int, Division] = {
     TableId.LATE_AWAKEABLES: _by(_leading_invocation),
     TableId.AWAKEABLE_FORWARDS: _by(_leading_invocation),
     TableId.INITIAL_STATE: _by(_leading_invocation),
+    TableId.ARCHIVED_STATE: _by(_leading_invocation),
+    TableId.ARCHIVED_PROMISES: _by(_leading_invocation),
 }

@@ -57,7 +57,10 @@ FEATURES = {
         "reports of changed arguments",
     ),
     11: ("rate limits for calls that have waited for a worker", "continuing from a failure"),
-    12: ("continuing from a failure under the same ID",),
+    12: (
+        "continuing from a failure under the same ID",
+        "archived failures",
+    ),
 }
 """The user-facing names of the features that each apply version introduced."""
 

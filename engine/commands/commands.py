@@ -74,6 +74,8 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     seed: int = 0
     # The caller's ``Spec.has_child_blocks``.
     has_child_blocks: bool = False
+    # See ``Spec.failure_retention_ms``. It is ignored before apply version 12.
+    failure_retention_ms: int = 0
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
@@ -303,6 +305,7 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     journal_retention_ms: int
     keeps_awakeables: bool = False
     options: CurrentOptions | None = None
+    failure_retention_ms: int = 0
 
 
 class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
@@ -341,6 +344,8 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
     serves_caller: bool = False
     # True if the original's call or send still refers to this run. Requires apply version 11.
     keeps_callers: bool = False
+    # See ``Spec.failure_retention_ms``. It is ignored before apply version 12.
+    failure_retention_ms: int = 0
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):

@@ -20,7 +20,7 @@ from perdure.engine.tables.invocations import FlowControl, Source
 
 # The last field that each struct had, up to and including an apply version.
 _LAST_FIELDS: dict[type, dict[int, str]] = {
-    Invoke: {5: "coalescing", 6: "deadline_ms", 7: "host", 8: "seed"},
+    Invoke: {5: "coalescing", 6: "deadline_ms", 7: "host", 8: "seed", 11: "has_child_blocks"},
     CoalescingOptions: {5: "takes_lists", 7: "on_conflict", 9: "is_compensation"},
     Source: {6: "request"},
     FlowControl: {6: "pools"},

@@ -313,6 +313,10 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     derived_at_ms: int = 0
     # Selects how children with derived IDs are placed (see ``node/registry/child_identity.py``).
     has_child_blocks: bool = False
+    # How long operators keep a failure after it has ended, or 0 if it is never archived. A negative
+    # value is the default period, which applies only within the handler's daily allowance. It is 0
+    # before apply version 12.
+    failure_retention_ms: int = 0
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -495,6 +499,8 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     rerun_as: InvocationId | None = None
     # This is 0 before apply version 7, so read it with ``outcome_of``.
     outcome: int = 0
+    # True if the invocation has expired for callers and handlers, and is kept only for operators.
+    is_archived: bool = False
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
@@ -565,6 +571,45 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 Result = Success | Failure
+
+
+def unless_archived(row: Invocation | None) -> Invocation | None:
+    """Returns an invocation as callers and handlers see it. To them, an archived one is gone."""
+    return None if type(row) is Completed and row.is_archived else row
+
+
+def archive_period_ms(spec: Spec, progress: Progress, outcome: int) -> int:
+    """Returns how long after its end operators keep an invocation, or 0 if it isn't archived.
+
+    Failures and missed deadlines are archived. So is every invocation that was rerun or continued,
+    whatever its outcome, because it shows that the work has been repeated.
+    """
+    cancellation = progress.cancellation if outcome == InvocationOutcome.CANCELLED else None
+    is_kept = (
+        outcome == InvocationOutcome.FAILED
+        or (cancellation is not None and cancellation.reason == CancelReason.DEADLINE)
+        or (spec.run is not None and _is_rerun(spec, spec.run))
+    )
+    return abs(spec.failure_retention_ms) if is_kept else 0
+
+
+def _is_rerun(spec: Spec, run: Run) -> bool:
+    # ``continue_as_new`` clears the origin, and a restart by one of Restate's SDKs has none.
+    return bool(run.origin or continued_at_ms(spec)) or spec.source.kind == SourceKind.RESTART
+
+
+def archived_until_ms(row: Completed) -> int:
+    """Returns when an invocation leaves the archive, or 0 if it is deleted when it expires.
+
+    If the invocation hasn't been archived yet, its handler's allowance may still prevent that.
+    """
+    period_ms = archive_period_ms(row.spec, row.progress, row.outcome)
+    return row.completed_at_ms + period_ms if period_ms > row.spec.completion_retention_ms else 0
+
+
+def longer_failure_retention(first_ms: int, second_ms: int) -> int:
+    """Returns the longer of two values of ``Spec.failure_retention_ms``."""
+    return max(first_ms, second_ms, key=abs)
 
 
 def modified_at_ms(row: Invocation) -> int:

@@ -54,6 +54,8 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     host: str = ""
     # The child's random seed if it is derived from the caller, and otherwise 0.
     seed: int = 0
+    # See ``Spec.failure_retention_ms``. It is ignored before apply version 12.
+    failure_retention_ms: int = 0
 
     @property
     def own_child(self) -> InvocationId | None:

@@ -7,6 +7,8 @@
 | ``state`` | group, state key | ``StateEntry`` |
 | ``initial_state`` | id of a workflow's run, state key | ``InitialValue`` |
 | ``promises`` | group, name | ``Promise`` |
+| ``archived_state`` | id of an archived workflow, state key | ``StateEntry`` |
+| ``archived_promises`` | id of an archived workflow, name | ``Promise`` |
 | ``listeners`` | group, hash of a promise's name, caller, completion id | ``CallerSink`` |
 | ``names`` | group | ``ObjectNames``, if the group ends in a hash |
 

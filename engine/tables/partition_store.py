@@ -138,6 +138,8 @@ class PartitionStore(Layers):
         self.state: Groups[StateEntry] = Groups(self, TableId.STATE, StateEntry)
         self.initial_state: Groups[InitialValue] = Groups(self, TableId.INITIAL_STATE, InitialValue)
         self.promises: Groups[Promise] = Groups(self, TableId.PROMISES, Promise)
+        self.archived_state: Groups[StateEntry] = Groups(self, TableId.ARCHIVED_STATE, StateEntry)
+        self.archived_promises: Groups[Promise] = Groups(self, TableId.ARCHIVED_PROMISES, Promise)
         self.listeners: Groups[CallerSink] = Groups(self, TableId.LISTENERS, CallerSink)
         self.workflow_uses: Rows[Use] = Rows(self, TableId.WORKFLOW_USES, Use)
         self.names: Rows[ObjectNames] = Rows(self, TableId.NAMES, ObjectNames)

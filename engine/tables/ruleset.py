@@ -102,6 +102,8 @@ class Hook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="h
     secrets: tuple[str, ...] = ()
     disabled: bool = False
     modified_at_ms: int = 0
+    # See ``Spec.failure_retention_ms``. It is ignored before apply version 12.
+    failure_retention_ms: int = 0
 
 
 class Webhook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="webhook"):

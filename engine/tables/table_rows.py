@@ -82,6 +82,8 @@ class TableId(IntEnum):
     ATTEMPT_HISTORIES = 60
     INVOKED_HOSTS = 64
     RELEASED_SLOTS = 65
+    ARCHIVED_STATE = 68
+    ARCHIVED_PROMISES = 69
 
 
 # Tables whose keys or groups are invocation ids.
@@ -104,6 +106,8 @@ _OF_INVOCATIONS = frozenset(
         TableId.LATE_AWAKEABLES,
         TableId.AWAKEABLE_FORWARDS,
         TableId.INITIAL_STATE,
+        TableId.ARCHIVED_STATE,
+        TableId.ARCHIVED_PROMISES,
     }
 )
 TABLE_COUNT = max(TableId) + 1
