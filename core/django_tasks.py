@@ -5,3 +5,8 @@ DJANGO_SERVICE = "DjangoTask"
 
 TASK_REPORT = "task_finished"
 """The name of the step that sends Django's signal for a task that was interrupted."""
+
+
+def task_name(service: str, key: str | None) -> str | None:
+    """Returns the name of the Django task that an invocation of ``service`` runs, if any."""
+    return key or None if service.partition(".")[0] == DJANGO_SERVICE else None

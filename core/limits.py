@@ -690,6 +690,13 @@ SHARED_VIEW_CHARACTERS_MAX = 4_096
 HISTORY_SLOWEST_COUNT = 10
 # Maximum number of journal entries read from a sampled invocation for its timing breakdown.
 HISTORY_ENTRIES_MAX = 500
+# How many days before today a partition's statistics cover. The longest range shown is 30 days.
+STATISTICS_DAYS = 35
+# Maximum number of handlers and Django tasks with statistics of their own, per partition and day.
+STATISTICS_ROWS_PER_DAY_MAX = 1_000
+# How much of a handler's failures a partition archives per UTC day by default. Without a limit, a
+# handler that rejects bad input all day would take seven times the disk space after an upgrade.
+ARCHIVE_BYTES_PER_DAY_MAX = 8 * MIB
 # Maximum number of web UI pages that can receive live updates from a node.
 WATCH_STREAMS_MAX = 64
 # Maximum size of an object's state in a response. Above it, the largest values are omitted.

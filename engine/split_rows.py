@@ -17,6 +17,7 @@ from perdure.core.errors import SnapshotDamaged
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import INVOCATION_ID_BYTES, partition_key_of, partition_of
 from perdure.core.invariant import invariant
+from perdure.engine.tables.daily_totals import STATISTICS_SINCE
 from perdure.engine.tables.invocations import split_filed_service
 from perdure.engine.tables.keys import (
     PARTITION_KEY_BYTES,
@@ -68,6 +69,7 @@ _COPIED_COUNTERS = (
     STREAM_COUNTER,
     UNINDEXED_OUTCOMES,
     HAS_STEP_MARKS,
+    STATISTICS_SINCE,
 )
 _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_NUMBER_BYTES])
 
@@ -269,6 +271,10 @@ def _copy(split: Split, table: TableId) -> Iterator[ChildRow]:
         yield from ((child, key, value) for child in split.children)
 
 
+def _give_to_first(split: Split, table: TableId) -> Iterator[ChildRow]:
+    return ((split.children[0], key, value) for key, value in split.rows(table))
+
+
 def _check_empty(split: Split, table: TableId) -> Iterator[ChildRow]:
     invariant(next(split.rows(table), None) is None, "the table is empty", table=table.name)
     return iter(())
@@ -300,6 +306,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.LABELS: _by(_trailing_invocation),
     TableId.BOOK: _copy,
     TableId.SCRUBS: _copy,
+    TableId.STATISTICS: _give_to_first,  # They are only read as sums over all partitions.
     TableId.POOLS: _by(_pool),
     TableId.POOL_TURNS: _by(lambda key: _pool(key[:-9])),  # line (u8) and position (u64) follow
     TableId.POOL_TIMES: _by(lambda key: _pool(key[8:])),

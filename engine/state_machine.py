@@ -30,6 +30,7 @@ from perdure.engine.commands.apply_version import (
     HOST_WAITS,
     INVOKED_INDEX,
     LIFECYCLE,
+    STATISTICS,
     check_known,
 )
 from perdure.engine.commands.commands import (
@@ -115,6 +116,7 @@ from perdure.engine.invocations.workflow_state import complete_for_operator
 from perdure.engine.pools import late_starts, shared_pools, step_retries, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.streams import forks, streams
+from perdure.engine.tables.daily_totals import STATISTICS_SINCE
 from perdure.engine.tables.keys import outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import inbound_counter
@@ -368,6 +370,8 @@ def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> N
         store.timers.begin_queues(context.lsn)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
+    if store.apply_version < STATISTICS <= command.version:
+        store.sequences.put(STATISTICS_SINCE, context.now_ms)
     lacks_host_queues = any(
         store.apply_version < version <= command.version for version in (HOST_QUEUES, HOST_WAITS)
     )

@@ -107,6 +107,10 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     outcome: InvocationOutcome = InvocationOutcome.SUCCEEDED
     # True if the invocation has failed or missed its deadline, and no handler awaits its result.
     is_unheard_failure: bool = False
+    # How all statistics count the invocation. A missed deadline is a failure, unlike other
+    # cancellations, and the duration starts when the invocation was due.
+    has_failed: bool = False
+    duration_ms: int = 0
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, InvocationEnded):

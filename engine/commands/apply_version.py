@@ -217,6 +217,8 @@ CONTINUED_FAILURES = 11
 
 KEPT_IDENTITY = 12
 """An invocation that continues from its failure keeps its ID, its caller and its signals."""
+STATISTICS = 12
+"""A partition counts its finished invocations by handler and day."""
 ARCHIVED_FAILURES = 12
 """A failure that has expired for callers and handlers can be kept for operators."""
 

@@ -1,9 +1,9 @@
 """Delivers an invocation's result to all waiting callers."""
 
 from perdure.core.ids import InvocationId
-from perdure.engine import hooks
+from perdure.engine import hooks, statistics
 from perdure.engine.commands.actions import InvocationEnded
-from perdure.engine.commands.apply_version import LIFECYCLE
+from perdure.engine.commands.apply_version import LIFECYCLE, STATISTICS
 from perdure.engine.commands.commands import Complete
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.transition_types import RerunHandover, Termination
@@ -18,6 +18,7 @@ from perdure.engine.tables.invocations import (
     SinkType,
     Spec,
     continued_at_ms,
+    due_at_ms,
     waiting_sink,
 )
 from perdure.engine.tables.partition_store import PartitionStore
@@ -41,10 +42,10 @@ def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Com
 
 
 def send_result(end: Termination) -> None:
-    """Sends an invocation's result to hooks and to all waiting handlers and clients.
+    """Sends an invocation's result to hooks and to all waiting handlers and clients, and counts it.
 
-    Hooks aren't called for a rejected or erased invocation, which is treated as if it had never
-    existed.
+    A rejected or erased invocation is treated as if it had never existed: it isn't counted, and no
+    hook is called.
     """
     context, spec, result = end.context, end.spec, end.result
     # Rejected and erased invocations are hidden from hooks, history and traces.
@@ -53,6 +54,9 @@ def send_result(end: Termination) -> None:
         hooks.on_ended(context, end.id, spec, result, end.outcome)
     outcome = end.outcome if context.store.apply_version >= LIFECYCLE else 0
     has_failed = end.outcome is InvocationOutcome.FAILED or result is DEADLINE_EXCEEDED
+    duration_ms = max(context.now_ms - due_at_ms(spec), 0)
+    if existed and context.store.apply_version >= STATISTICS:
+        statistics.count(context, spec.target, has_failed, duration_ms)
     is_unheard = has_failed and not has_waiting_handler(context.store, end.id, spec, end.progress)
     if spec.sink is not None and not continued_at_ms(spec):
         context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
@@ -63,7 +67,15 @@ def send_result(end: Termination) -> None:
                 context.send(sink.caller, encode_completion(sink, result, outcome))
         context.store.attachers.clear(end.id)
     context.actions.append(
-        InvocationEnded(end.id, result, spec if existed else None, end.outcome, is_unheard)
+        InvocationEnded(
+            end.id,
+            result,
+            spec if existed else None,
+            end.outcome,
+            is_unheard,
+            has_failed,
+            duration_ms,
+        )
     )
 
 

@@ -21,6 +21,7 @@ from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.attempt_history import AttemptHistory
 from perdure.engine.tables.calls import CallRow
 from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
+from perdure.engine.tables.daily_totals import DailyTotals
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.journal import Entry, Event
@@ -173,6 +174,7 @@ class PartitionStore(Layers):
         self.pool_tickets: Rows[PoolTicket] = Rows(self, TableId.POOL_TICKETS, PoolTicket)
         self.released_slots: Rows[int] = Rows(self, TableId.RELEASED_SLOTS, int)
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
+        self.daily_totals: Rows[DailyTotals] = Rows(self, TableId.STATISTICS, DailyTotals)
 
     def reset(self) -> None:
         """Resets the in-memory state to LSN 0, so that the tables in LMDB can be replaced.

@@ -24,7 +24,6 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     Scheduled,
-    due_at_ms,
 )
 from perdure.engine.tables.keys import index_suffix, split_timer_key
 from perdure.engine.tables.partition_store import PartitionStore
@@ -178,7 +177,7 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
     """Summarizes a finished invocation for the history."""
     spec, row, at_ms = action.spec, store.invocations.get(action.id), store.time_ms
     assert spec is not None
-    due_ms = due_at_ms(spec)
+    due_ms = at_ms - action.duration_ms
     started_at_ms, pin = due_ms, None
     if isinstance(row, Completed):  # The row may already have been deleted.
         started_at_ms, pin = row.progress.started_at_ms, row.progress.pin
@@ -188,8 +187,8 @@ def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
         spec.target.handler,
         pin.deployment_id if pin is not None else "",
         at_ms,
-        max(at_ms - due_ms, 0),
+        action.duration_ms,
         max(started_at_ms - due_ms, 0),
-        action.outcome is InvocationOutcome.FAILED,
+        action.has_failed,
         action.outcome is InvocationOutcome.SUCCEEDED,
     )

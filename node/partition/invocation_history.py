@@ -12,12 +12,12 @@ are large or there are many handlers.
 from array import array
 from collections import deque
 from collections.abc import Iterator, Sequence
-from math import log2
 
 import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import HISTORY_SLOWEST_COUNT
+from perdure.engine.tables.daily_totals import DURATION_CLASSES, duration_class
 from perdure.node.partition.invocation_phases import Step, TimeBreakdown
 
 # Maximum number of handlers with their own history, which takes up to about 320 KiB each.
@@ -33,7 +33,6 @@ FINE_MS, FINE_COUNT = 10_000, 360
 COARSE_MS, COARSE_COUNT = 300_000, 288
 """The length and number of the intervals that cover the last day."""
 
-_CLASSES = 56
 OTHERS = ("", "", "")
 """The key shared by all handlers beyond ``HISTORY_HANDLERS_MAX``."""
 
@@ -49,7 +48,7 @@ class EndedInvocation(msgspec.Struct, frozen=True):
     duration_ms: int
     # How long the invocation was queued before its first attempt.
     turn_ms: int
-    # An invocation that an operator cancelled or killed doesn't count as failed.
+    # A missed deadline counts as a failure, but other cancellations and kills don't.
     has_failed: bool
     has_succeeded: bool = False
 
@@ -91,7 +90,7 @@ class HistoryInterval:
         self.count = self.failed = self.duration_ms = self.turn_ms = 0
         self.flagged = 0  # runs that left a saga incomplete, whether or not they have finished
         # A histogram, indexed by ``duration_class``.
-        self.durations = array("I", bytes(4 * _CLASSES)) if has_durations else None
+        self.durations = array("I", bytes(4 * DURATION_CLASSES)) if has_durations else None
 
 
 class _Ring:
@@ -239,11 +238,6 @@ class InvocationHistory:
         for handler in self.handlers.values():
             handler.steps.clear()
             handler.slowest.clear()
-
-
-def duration_class(duration_ms: int) -> int:
-    """Returns the index of the histogram bucket for a duration."""
-    return min(round(2 * log2(duration_ms + 1)), _CLASSES - 1)
 
 
 def quantile_ms(durations: Sequence[int], quantile: float) -> int:

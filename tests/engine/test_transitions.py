@@ -10,7 +10,7 @@ from perdure.engine.tables.table_rows import TableId
 # These belong to the partition, to schedules or to subscriptions.
 NOT_OF_INVOCATIONS = {
     *(TableId.META, TableId.INVOKED, TableId.OUTBOX, TableId.SEQUENCES),
-    *(TableId.BOOK, TableId.SCRUBS, TableId.SOURCES, TableId.PARKED),
+    *(TableId.BOOK, TableId.SCRUBS, TableId.SOURCES, TableId.PARKED, TableId.STATISTICS),
     *(TableId.SCHEDULES, TableId.SCHEDULE_RUNS, TableId.SCHEDULE_TIMES, TableId.BACKFILLED_RUNS),
 }
 

@@ -25,6 +25,7 @@ from perdure.core.ids import (
     partition_key_of,
 )
 from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_SLOWEST_COUNT
+from perdure.engine.tables.daily_totals import duration_class
 from perdure.engine.tables.invocations import Completed
 from perdure.node.access.permissions import Permission
 from perdure.node.partition.activity import read_course
@@ -36,7 +37,6 @@ from perdure.node.partition.invocation_history import (
     HandlerHistory,
     Sample,
     StepSample,
-    duration_class,
     quantile_ms,
 )
 from perdure.node.partition.invocation_phases import (

@@ -121,6 +121,7 @@ TABLES: dict[TableId, Treatment] = {
     TableId.WORKFLOW_USES: _NO_USER_DATA,
     TableId.UNIQUE: _NO_USER_DATA,
     TableId.SCRUBS: _NO_USER_DATA,
+    TableId.STATISTICS: _NO_USER_DATA,
 }
 
 OUTSIDE_TABLES: dict[str, Treatment] = {
