@@ -13,15 +13,13 @@ from perdure.cli.invocations.invocation_selection import (
     dry_run_option,
     filters,
     label_option,
+    time_before,
 )
 from perdure.cli.node_release import check_release, supports
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
-from perdure.core.clock import SystemClock
-from perdure.core.durations import parse_duration
 from perdure.core.labels import parse_labels
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
-from perdure.core.timestamps import format_time
 from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RETRY_FACTS
 
 _PATH = "/internal/invocations_batch_operations"
@@ -97,7 +95,7 @@ def retry(
     """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
-        query["completed_after"] = _time_before(since)
+        query["completed_after"] = time_before(since)
     if bool(ids) == bool(query):
         raise click.UsageError("pass either invocation ids or filters such as --since")
     if from_failure:
@@ -290,10 +288,3 @@ def _format_command(selection: list[str]) -> str:
     if given["dry_run"]:
         words.append("--dry-run")
     return shlex.join(words)
-
-
-def _time_before(duration: str) -> str:
-    try:
-        return format_time(max(SystemClock().now_ms() - parse_duration(duration), 0))
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="--since") from error

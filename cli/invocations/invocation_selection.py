@@ -12,10 +12,13 @@ import msgspec
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
+from perdure.core.clock import SystemClock
+from perdure.core.durations import parse_duration
 from perdure.core.labels import check_label, format_labels, parse_labels
 from perdure.core.left_out import LEFT_OUT_COUNT_MAX, explain_left_out, left_out_statuses
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.status_words import SYNONYMS, resolve_synonyms
+from perdure.core.timestamps import format_time
 
 # The statuses of the admin API. "inboxed" and "invoked" each include several others.
 STATUSES = (
@@ -176,6 +179,14 @@ def filters(
     if outcomes and len(outcomes) < len(status):
         raise click.UsageError(f"--status {outcomes[0]} can only be combined with other outcomes")
     return {**query, "result" if outcomes else "status": ",".join(resolve_synonyms(status))}
+
+
+def time_before(duration: str) -> str:
+    """Converts the value of ``--since`` to a timestamp for the admin API."""
+    try:
+        return format_time(max(SystemClock().now_ms() - parse_duration(duration), 0))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--since") from error
 
 
 def make_selection(

@@ -16,6 +16,7 @@ from perdure.cli.invocations.invocation_selection import (
     filters,
     label_option,
     matching_rows,
+    time_before,
 )
 from perdure.cli.invocations.invocation_signal import signal
 from perdure.cli.invocations.invocation_text import detail_text, status_word
@@ -75,6 +76,12 @@ def stream(context: CliContext, invocation_id: str, name: str) -> None:
     multiple=True,
     help="Filter by status or outcome. May be repeated.",
 )
+@click.option(
+    "--since",
+    metavar="DURATION",
+    help="Show invocations created within this period, such as 2h or 7d. If --status selects "
+    "outcomes, show those that finished within it instead.",
+)
 @label_option
 @click.option(
     "--hide-children", is_flag=True, help="Omit invocations that another invocation started."
@@ -98,6 +105,7 @@ def list_(
     handler: str | None,
     key: str | None,
     status: tuple[str, ...],
+    since: str | None,
     label: tuple[str, ...],
     hide_children: bool,
     saga: str | None,
@@ -105,6 +113,8 @@ def list_(
 ) -> None:
     """List invocations, newest first."""
     query = {**filters(service, handler, key, status, label), "order": "newest"}
+    if since is not None:
+        query["completed_after" if "result" in query else "created_after"] = time_before(since)
     if hide_children:
         query["children"] = "hide"
     if saga:

@@ -7,6 +7,7 @@ import click
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
 from perdure.cli.output import emit_facts, emit_rows, print_message
+from perdure.cli.services.service_statistics import stats
 
 # The admin API's fields for a service's settings, in display order.
 _OVERRIDABLE = (
@@ -89,6 +90,9 @@ def describe(context: CliContext, name: str) -> None:
         )
 
     context.emit(document, show)
+
+
+services.add_command(stats)
 
 
 @services.command()

@@ -1,31 +1,46 @@
-"""Per-handler statistics on the invocations that finished in the last hour or day.
+"""Per-handler statistics on the invocations that finished in the last hour, day, week or month.
 
-Each node keeps its own history in memory. The node that receives a request merges all the
-histories.
+Each node keeps the last day's history in memory, along with samples. Longer ranges are read from
+the tables of each partition's leader. The node that receives a request merges the parts.
 """
 
+import asyncio
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import zip_longest
 
 import msgspec
 from msgspec import UNSET
 
+from perdure.admin.api.dashboard.daily_sums import DailySums, Names, read_sums
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
-from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
-from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.api.http.scatter import query_other_nodes, query_partitions
 from perdure.admin.api.invocations.times import TimeSpent
+from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import (
     InvocationId,
+    PartitionId,
     format_invocation_id,
     parse_invocation_id,
     partition_key_of,
 )
 from perdure.core.limits import HISTORY_ENTRIES_MAX, HISTORY_SLOWEST_COUNT
-from perdure.engine.tables.daily_totals import duration_class
+from perdure.engine.commands.apply_version import STATISTICS
+from perdure.engine.tables.daily_totals import (
+    DAY_MS,
+    DURATION_MS,
+    ENDED,
+    FAILED,
+    HISTOGRAM,
+    HOUR_MS,
+    HOURS_PER_DAY,
+    duration_class,
+)
 from perdure.engine.tables.invocations import Completed
 from perdure.node.access.permissions import Permission
 from perdure.node.partition.activity import read_course
@@ -50,10 +65,18 @@ from perdure.node.partition.invocation_phases import (
 _HISTORY_AT = "/perdure/history"
 # Responses are cached, because building one reads the journals of the slowest invocations.
 _SHARED_SECONDS = 5.0
+# The number of whole days before today, and the length of a point, for each range in the tables.
+_STORED_RANGES = {"7d": (7, HOUR_MS), "30d": (30, DAY_MS)}
+# A busy leader with many handlers may need longer than other queries allow.
+_STORED_EXTRA_WAIT_MS = 8_000
 SERVICE = parameters.text("service", "Include only this service.")
 HANDLER = parameters.text("handler", "Include only this handler.")
 RANGE = parameters.choice(
-    "range", "`1h` has a resolution of 10 seconds, and `24h` of 5 minutes.", ("1h", "24h"), "1h"
+    "range",
+    "`1h` has a resolution of 10 seconds, and `24h` of 5 minutes. `7d` and `30d` cover today and "
+    "that many whole days before it, in UTC, with a resolution of an hour and a day respectively.",
+    ("1h", "24h", *_STORED_RANGES),
+    "1h",
 )
 ROUTES = Routes("reading")
 
@@ -100,14 +123,20 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
 
     An entry with empty names combines all handlers that have no entry of their own.
 
+    - `failed` includes missed deadlines, but no other cancellations.
     - `duration_ms` is the sum of the invocations' durations.
     - `turn_ms` is the total time that they were queued before their first attempts.
     - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms.
     - `sampled` and `steps` are based on the journals of up to 128 recent invocations.
+
+    For `7d` and `30d`, an entry covers all deployments, and each Django task has its own entry,
+    with its name in `task`. `deployment`, `slowest`, `sampled` and `steps` are then empty, and
+    `turn_ms` is 0.
     """
 
     service: str
     handler: str
+    task: Given[str] = UNSET
     deployment: str
     ended: Count = 0
     failed: Count = 0
@@ -135,9 +164,10 @@ class History(msgspec.Struct, kw_only=True):
     """Statistics on finished invocations, per handler and as a time series.
 
     `points` omits intervals in which nothing finished. The data begins at `since`, which is later
-    than the start of the requested range if a node started recently. `missing` lists the partitions
-    led by nodes that didn't respond. `incomplete_sagas` is the number of runs that skipped a
-    compensation or failed to run one.
+    than the start of the requested range if counting began recently. For `1h` and `24h`, it begins
+    again whenever a node starts. `missing` lists the partitions led by nodes that didn't respond.
+    `incomplete_sagas` is the number of runs that skipped a compensation or failed to run one, and
+    is always 0 for `7d` and `30d`.
     """
 
     since: Time
@@ -155,16 +185,109 @@ class History(msgspec.Struct, kw_only=True):
     is_filtered=True,
     routing=by_partition_parameter,
     query=(SERVICE, HANDLER, RANGE),
-    errors=(400,),
+    errors=(400, 501),
 )
 async def get_history(context: Context, request: Request) -> History:
-    """Get counts, failures and durations of invocations that finished in the last hour or day."""
-    if request.get(ONE_PARTITION) is not None:
+    """Get counts, failures and durations of the invocations that finished in a period."""
+    partition = request.get(ONE_PARTITION)
+    if is_stored := request.get(RANGE) in _STORED_RANGES:
+        context.gateway.check_version(STATISTICS, "statistics for 7 and 30 days")
+    if partition is not None:
+        if is_stored:
+            return merge([await _read_stored(context, request, partition)])
         return _read(context, request)
     viewer = limited_viewer(request.caller)
     query = (request.get(SERVICE), request.get(HANDLER), request.get(RANGE))
     name = f"history {query} {viewer.grants if viewer is not None else ''}"
-    return await context.shared.get(name, _SHARED_SECONDS, lambda: _collect(context, request))
+    collect = partial(_collect_stored if is_stored else _collect, context, request)
+    return await context.shared.get(name, _SHARED_SECONDS, collect)
+
+
+async def _collect_stored(context: Context, request: Request) -> History:
+    """Collects each partition's daily statistics from its leader, and merges them."""
+    one_at_a_time = asyncio.Lock()  # Calls would otherwise wait for a slice of each partition.
+
+    async def read_local(partition: int) -> History:
+        async with one_at_a_time:
+            try:
+                return await _read_stored(context, request, partition)
+            except PartitionUnavailable:
+                return _without_data(context, request, [partition])
+
+    parts = await query_partitions(
+        *(context, _HISTORY_AT, History, request.query, limited_viewer(request.caller)),
+        read_local=read_local,
+        extra_wait_ms=_STORED_EXTRA_WAIT_MS,
+    )
+    histories = [_without_data(context, request, parts.missing), *parts.results.values()]
+    history = merge(histories)
+    history.missing = sorted(partition for each in histories for partition in each.missing or ())
+    return history
+
+
+def _stored_range(context: Context, request: Request) -> tuple[range, int]:
+    """Returns the days that a request covers, and the length of its points."""
+    day_count, step_ms = _STORED_RANGES[request.get(RANGE)]
+    today = context.clock.now_ms() // DAY_MS
+    return range(max(today - day_count, 0), today + 1), step_ms
+
+
+def _without_data(context: Context, request: Request, missing: list[int]) -> History:
+    days, step_ms = _stored_range(context, request)
+    since = format_time(days.start * DAY_MS)
+    return History(since=since, step_ms=step_ms, handlers=[], points=[], missing=missing)
+
+
+async def _read_stored(context: Context, request: Request, partition: int) -> History:
+    """Returns a local partition's daily statistics, for handlers that the caller may see."""
+    days, step_ms = _stored_range(context, request)
+    sums = await read_sums(context, PartitionId(partition), days, partial(_is_selected, request))
+    handlers = [
+        HandlerTotals(
+            service=service,
+            handler=handler,
+            task=given(task or None),
+            deployment="",
+            ended=ended,
+            failed=sum(counts[FAILED:DURATION_MS]),
+            duration_ms=sum(counts[DURATION_MS:HISTOGRAM]),
+            durations=[*counts[HISTOGRAM:]],
+            slowest=[],
+        )
+        for (service, handler, task), counts in sums.by_handler.items()
+        if (ended := sum(counts[ENDED:FAILED]))  # A row may hold nothing but an allowance.
+    ]
+    since_ms = context.clock.now_ms() if sums.since_ms is None else sums.since_ms
+    since = format_time(max(since_ms, days.start * DAY_MS))
+    return History(since=since, step_ms=step_ms, handlers=handlers, points=_points(sums, step_ms))
+
+
+def _is_selected(request: Request, names: Names) -> bool:
+    """Returns whether a request asks for a handler or Django task, and its caller may see it."""
+    service, handler, task = names
+    return (
+        request.get(SERVICE) in (None, service)
+        and request.get(HANDLER) in (None, handler)
+        and request.caller.may(Permission.LOOK, service or None, handler or None, task or None)
+    )
+
+
+def _points(sums: DailySums, step_ms: int) -> list[HistoryPoint]:
+    """Returns a point for each interval in which something finished."""
+    points: list[HistoryPoint] = []
+    width = step_ms // HOUR_MS
+    for day, counts in sums.by_day.items():
+        for hour in range(0, HOURS_PER_DAY, width):
+            ended, failed, duration_ms = (
+                sum(counts[section + hour : section + hour + width])
+                for section in (ENDED, FAILED, DURATION_MS)
+            )
+            if ended:
+                at = format_time(day * DAY_MS + hour * HOUR_MS)
+                points.append(
+                    HistoryPoint(at=at, ended=ended, failed=failed, duration_ms=duration_ms)
+                )
+    return points
 
 
 async def _collect(context: Context, request: Request) -> History:
@@ -282,15 +405,20 @@ def _spent_by(context: Context, id: InvocationId) -> Given[TimeSpent]:
 
 
 def merge(parts: Iterable[History]) -> History:
-    """Merges several nodes' histories, listing the handlers with the most failures first."""
-    handlers: dict[tuple[str, str, str], HandlerTotals] = {}
+    """Merges partial histories, listing the handlers with the most failures first."""
+    handlers: dict[tuple[str, ...], HandlerTotals] = {}
     points: dict[str, HistoryPoint] = {}
     since, step_ms, flagged = "", 0, 0
     for part in parts:
         since, step_ms = max(since, part.since), part.step_ms
         flagged += part.incomplete_sagas
         for incoming in part.handlers:
-            group_key = (incoming.service, incoming.handler, incoming.deployment)
+            group_key = (
+                incoming.service,
+                incoming.handler,
+                incoming.task or "",
+                incoming.deployment,
+            )
             known = handlers.setdefault(group_key, incoming)
             if known is not incoming:
                 _add(known, incoming)

@@ -268,6 +268,7 @@ class LeaderForwarder:
         *,
         wait_for_leader: bool = True,
         viewer: Caller | None = None,
+        extra_wait_ms: int = 0,
     ) -> dict[str, object]:
         """Sends a GET request to a partition's leader, and returns the decoded JSON response.
 
@@ -276,19 +277,22 @@ class LeaderForwarder:
         Raises:
             PerdureError: No leader responded, or the leader returned an error.
         """
+        request = _get(partition, path, query, viewer)
         return await self.query_leader(
-            _get(partition, path, query, viewer), wait_for_leader=wait_for_leader
+            request, wait_for_leader=wait_for_leader, extra_wait_ms=extra_wait_ms
         )
 
     async def query_leader(
-        self, request: ForwardRequest, *, wait_for_leader: bool = False
+        self, request: ForwardRequest, *, wait_for_leader: bool = False, extra_wait_ms: int = 0
     ) -> dict[str, object]:
         """Sends a request to its partition's leader, and returns the decoded JSON response.
 
         Raises:
             PerdureError: No leader responded, or the leader returned an error.
         """
-        response = await self.forward(request, wait_for_leader=wait_for_leader)
+        response = await self.forward(
+            request, wait_for_leader=wait_for_leader, extra_wait_ms=extra_wait_ms
+        )
         return _read(f"the leader of partition {request.partition}", response)
 
     def _serve_forwarded(self, _: Peer, request: ForwardRequest, respond: Respond) -> None:

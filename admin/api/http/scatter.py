@@ -70,6 +70,7 @@ async def query_partitions(
     partitions: Iterable[int] | None = None,
     read_local: Callable[[int], Awaitable[T]] | None = None,
     wait_for_leader: bool = False,
+    extra_wait_ms: int = 0,
 ) -> PartitionResults[T]:
     """Requests ``path`` from the leader of each partition that this node doesn't lead.
 
@@ -82,6 +83,7 @@ async def query_partitions(
         read_local: Reads a partition that this node leads, concurrently with the requests. Its
             errors propagate. Without it, such partitions are returned in ``local``.
         wait_for_leader: Whether to retry while a partition has no leader.
+        extra_wait_ms: How much longer than usual to wait for a leader's response.
     """
     forwarder = context.forwarder
     if (requested := ONE_PARTITION.read(query)) is not None:
@@ -97,7 +99,12 @@ async def query_partitions(
             return await read_local(partition)
         try:
             body = await forwarder.get_part(
-                partition, path, query, wait_for_leader=wait_for_leader, viewer=viewer
+                partition,
+                path,
+                query,
+                wait_for_leader=wait_for_leader,
+                viewer=viewer,
+                extra_wait_ms=extra_wait_ms,
             )
         except PerdureError as error:
             return error

@@ -21,7 +21,7 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
 )
 from perdure.admin.error_patterns import find_origin, find_step_origin, pattern_of
-from perdure.core.django_tasks import DJANGO_SERVICE
+from perdure.core.django_tasks import task_name
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.labels import DEADLINE_MESSAGE
@@ -32,8 +32,7 @@ _CALLER_TIMEOUT_S = 1.0
 
 def task_of(invocation: Invocation) -> str | None:
     """Returns the name of the Django task that an invocation runs, if any."""
-    is_task = invocation.service.partition(".")[0] == DJANGO_SERVICE
-    return invocation.key or None if is_task else None
+    return task_name(invocation.service, invocation.key or None)
 
 
 def message_of(invocation: Invocation) -> str:
