@@ -67,6 +67,8 @@ from perdure.engine.tables.invocations import (
     Inboxed,
     Spec,
     attacher_suffix,
+    continued_at_ms,
+    unless_archived,
     waiting_sink,
 )
 from perdure.engine.tables.journal import Entry, completion_suffix
@@ -262,6 +264,8 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(command.id))
         context.send(sink.caller, Complete(sink, payload, False))
         return
+    if row is not None and not _was_called_by(row.spec, sink):
+        row = unless_archived(row)
     is_call = sink.type == MessageType.CALL_COMPLETION
     if row is None and not is_call and resolve_key(context.store, command.id) is not None:
         attach_workflow(context, AttachWorkflow(command.id, sink, command.wait))
@@ -291,6 +295,17 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
             add_attacher(context, command.id, row, sink)
         case _:
             pass  # the caller gets the result when the invocation ends
+
+
+def _was_called_by(spec: Spec, sink: CallerSink) -> bool:
+    """Returns whether ``sink`` is the address of the call that created an invocation.
+
+    That call is owed its result even if the invocation is archived, and must not run again.
+    """
+    if spec.sink is None or not continued_at_ms(spec):
+        return spec.sink == sink
+    # A caller that has continued too is in a later run.
+    return (spec.sink.caller, spec.sink.completion_id) == (sink.caller, sink.completion_id)
 
 
 def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> bool:

@@ -41,6 +41,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     object_of,
     split_target_key,
+    unless_archived,
 )
 from perdure.engine.tables.keys import after_prefix, index_suffix, object_group, text_suffix
 from perdure.engine.tables.labels import label_prefix
@@ -123,6 +124,7 @@ def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
     return any(
         row.spec.target.kind == HandlerKind.WORKFLOW_RUN
         and object_of(row.spec) == group
+        and unless_archived(row) is not None
         and not is_superseded(store, other, row.spec)
         and (row.spec.run is not None or not isinstance(row, Scheduled | Inboxed))
         for other, row in _invocations_with_key(store, spec)

@@ -127,6 +127,7 @@ def make_call(
         completion_retention_ms=hook.retention[0],
         journal_retention_ms=hook.retention[1],
         input=input_entry(event_headers(name), encode_event(event)),
+        failure_retention_ms=hook.failure_retention_ms,
     )
 
 

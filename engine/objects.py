@@ -156,12 +156,17 @@ def complete_promise(
         group, suffix, Promise(name, result, lsn, position), result_bytes(result)
     )
     if promise is not None:
-        listeners = listeners_group(group, suffix)
-        for _, sink in context.store.listeners.scan(listeners):
-            payload = notifications.result(sink.completion_id, result)
-            context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
-        context.store.listeners.clear(listeners)
+        notify_listeners(context, group, suffix, result)
     return True
+
+
+def notify_listeners(context: ApplyContext, group: bytes, suffix: bytes, result: Result) -> None:
+    """Sends a promise's result to the handlers that are waiting for it."""
+    listeners = listeners_group(group, suffix)
+    for _, sink in context.store.listeners.scan(listeners):
+        payload = notifications.result(sink.completion_id, result)
+        context.send(sink.caller, Complete(sink, payload, isinstance(result, Failure)))
+    context.store.listeners.clear(listeners)
 
 
 def complete_pending_promise(

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import PausesChanged
-from perdure.engine.commands.apply_version import DECLARED_LIMITS
+from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, DECLARED_LIMITS
 from perdure.engine.commands.commands import AdoptRules
 from perdure.engine.invocations.pools import on_rules_changed
 from perdure.engine.pools.ticket_renewal import on_order_changed
 from perdure.engine.sources import on_subscriptions_changed
-from perdure.engine.tables.ruleset import Rule
+from perdure.engine.tables.ruleset import Hook, Rule
 
 
 def adopt(context: ApplyContext, command: AdoptRules) -> None:
@@ -32,6 +32,11 @@ def adopt(context: ApplyContext, command: AdoptRules) -> None:
         if context.store.apply_version < DECLARED_LIMITS:  # older replicas drop the field
             put = tuple(
                 (key, replace(row, declared_by=()) if isinstance(row, Rule) else row)
+                for key, row in put
+            )
+        if context.store.apply_version < ARCHIVED_FAILURES:
+            put = tuple(
+                (key, replace(row, failure_retention_ms=0) if isinstance(row, Hook) else row)
                 for key, row in put
             )
         ruleset.adopt(command.version, put, command.removed)

@@ -225,6 +225,15 @@ class CallRejected(msgspec.Struct, frozen=True):
     pattern: str
 
 
+class ArchiveFull(msgspec.Struct, frozen=True):
+    """Reports the first failure of the day that didn't fit in its handler's allowance."""
+
+    # The handler, as ``Service/handler``.
+    handler: str
+    # The UTC day, counted from the Unix epoch.
+    day: int
+
+
 class SubscriptionsChanged(msgspec.Struct, frozen=True):
     """Tells the leader that the subscriptions or their source connections have changed."""
 
@@ -275,6 +284,7 @@ Action = (
     | ArgumentsChanged
     | CallsCoalesced
     | CallRejected
+    | ArchiveFull
     | SubscriptionsChanged
     | SourcePartitionChanged
     | CallDecided

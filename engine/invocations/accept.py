@@ -13,9 +13,9 @@ from perdure.engine.commands.actions import Accepted, CallDecided, CallRejected,
 from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, UNIQUE_KEYS
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.commands.pool_commands import SlotDecision
-from perdure.engine.invocations.admission import accept, start_or_queue
+from perdure.engine.invocations.admission import accept, create, start_or_queue
 from perdure.engine.invocations.coalescing import coalesce_call, start_coalesced
-from perdure.engine.invocations.ending import end, progress_of
+from perdure.engine.invocations.ending import delete_archived, end, progress_of
 from perdure.engine.invocations.pools import take_granted
 from perdure.engine.invocations.unique_keys import accept_unique_call
 from perdure.engine.invocations.workflow_calls import Admission, accept_shared_call, accept_start
@@ -23,6 +23,7 @@ from perdure.engine.outcomes import QUEUE_FULL
 from perdure.engine.pools.shared_pools import confirm_call, prevent_rejection
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
+    Completed,
     HandlerKind,
     Inboxed,
     InvocationOutcome,
@@ -37,12 +38,15 @@ from perdure.engine.tables.workflow_uses import ReusableKind
 def accept_call(context: ApplyContext, command: Invoke) -> Admission:
     """Creates an invocation for a call, or adds the call to an existing invocation.
 
-    A client's call may instead be rejected, for example because a queue is full.
+    A client's call may instead be rejected, for example because a queue is full. An archived
+    invocation with the same id is deleted first, so admission never finds one under that id.
     """
-    kind = command.target.kind
+    kind, known = command.target.kind, context.store.invocations.get(command.id)
+    if known is not None and isinstance(known, Completed) and known.is_archived:
+        delete_archived(context, command.id, known)
     if kind < HandlerKind.WORKFLOW_RUN:
-        is_plain = command.coalescing is None and command.flow is None
-        return accept(context, command) if is_plain else _admit(context, command)
+        is_plain = known is None and command.coalescing is None and command.flow is None
+        return create(context, command) if is_plain else _admit(context, command)
     if kind in (HandlerKind.WORKFLOW_RUN, ReusableKind.START):
         return accept_start(context, command, _admit)
     return accept_shared_call(context, command, _admit)

@@ -7,6 +7,7 @@ from perdure.core.invariant import invariant
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
 from perdure.engine.commands.apply_version import (
+    ARCHIVED_FAILURES,
     CALL_OWNERSHIP,
     CHILD_BLOCKS,
     DERIVED_SEEDS,
@@ -42,6 +43,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     Status,
     attacher_suffix,
+    unless_archived,
 )
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix, sequence_suffix
@@ -63,6 +65,11 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
     known = context.store.invocations.get(command.id)
     if known is not None:
         return _handle_existing(context, command, known)
+    return create(context, command)
+
+
+def create(context: ApplyContext, command: Invoke) -> Accepted | Rejected:
+    """Creates an invocation for a call whose id is free, unless the call is rejected."""
     if command.flow is not None and (rejection := _find_rejection(context, command)) is not None:
         return rejection
     group = unique = b""
@@ -86,6 +93,9 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         # get the same IDs again. It therefore follows its caller.
         has_child_blocks=context.store.apply_version >= CHILD_BLOCKS
         and (command.has_child_blocks or not command.seed),
+        failure_retention_ms=command.failure_retention_ms
+        if context.store.apply_version >= ARCHIVED_FAILURES
+        else 0,
     )
     if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
@@ -340,7 +350,8 @@ def _rerun_to_attach_to(
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:
-        if row.rerun_as is None or (successor := store.invocations.get(row.rerun_as)) is None:
+        successor = unless_archived(store.invocations.get(row.rerun_as)) if row.rerun_as else None
+        if successor is None:
             break
         latest, row = row.rerun_as, successor
     return latest

@@ -3,6 +3,8 @@
 Effects arrive in batches. Each batch is one log record, and its effects are applied in order.
 """
 
+from msgspec.structs import replace
+
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
 from perdure.core.labels import merge_labels
@@ -11,6 +13,7 @@ from perdure.engine import hooks
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NoOutput, Recorded, Stale
 from perdure.engine.commands.apply_version import (
+    ARCHIVED_FAILURES,
     CONNECTED_HANDLERS,
     RECORDED_WAITS,
     RESULTS_HAVE_TYPES,
@@ -116,8 +119,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
             if journal.pin != command.pin and _may_pin(context, journal, command.pin):
                 journal.set_pin(command.pin)
             if isinstance(effect, Append):
-                if effect.call is not None and effect.call.kind == ReusableKind.START:
-                    effect = identify_start(context.store, command.id, row.spec, effect)
+                if effect.call is not None:
+                    effect = _prepare_call(context, command.id, row.spec, effect)
                 index = journal.append(effect.type_code, effect.payload, effect.call)
                 if (apply_command := EFFECTS.get(effect.type_code)) is not None:
                     invocation = CommandContext(context, command.id, row.spec, journal, group)
@@ -420,3 +423,14 @@ def _failure_outcome(
     if repeats_cleanup or cancellation_of(context.store, target, spec, progress) is not None:
         return InvocationOutcome.CANCELLED
     return InvocationOutcome.FAILED
+
+
+def _prepare_call(context: ApplyContext, id: InvocationId, spec: Spec, effect: Append) -> Append:
+    """Returns a call or send in the form in which it is stored."""
+    call = effect.call
+    assert call is not None
+    # Older replicas drop the field.
+    if context.store.apply_version < ARCHIVED_FAILURES and call.failure_retention_ms:
+        effect = replace(effect, call=replace(call, failure_retention_ms=0))
+    is_start = call.kind == ReusableKind.START
+    return identify_start(context.store, id, spec, effect) if is_start else effect

@@ -110,7 +110,7 @@ def is_cancelling(store: PartitionStore, target: InvocationId) -> bool:
 
 def rejection_for(row: Completed | None) -> OperatorResult:
     """Returns the reason why an unknown or completed invocation can't be changed."""
-    return OperatorResult.NOT_FOUND if row is None else OperatorResult.COMPLETED
+    return OperatorResult.NOT_FOUND if row is None or row.is_archived else OperatorResult.COMPLETED
 
 
 def _has_expired_unused(

@@ -34,6 +34,7 @@ from perdure.engine.tables.invocations import (
     SinkType,
     Spec,
     Started,
+    unless_archived,
 )
 from perdure.engine.tables.journal import completion_suffix, named_signal_suffix, signal_suffix
 from perdure.engine.tables.keys import split_timer_key
@@ -99,7 +100,7 @@ def signal_once(context: ApplyContext, command: SignalOnce) -> OperatorResult:
 
     Returns ``DONE`` if the invocation has received the signal, either now or earlier.
     """
-    row = context.store.invocations.get(command.signal.id)
+    row = unless_archived(context.store.invocations.get(command.signal.id))
     if row is None:
         return OperatorResult.NOT_FOUND
     if idempotent_signals.is_duplicate(context.store, command):
@@ -136,8 +137,9 @@ def attach(context: ApplyContext, command: Attach) -> None:
     If there is no result yet and ``command.wait`` is false, an empty completion is sent instead.
     If the invocation is unknown, the caller receives a failure with code 404.
     """
-    row = context.store.invocations.get(command.id)
-    sink = command.sink
+    row, sink = context.store.invocations.get(command.id), command.sink
+    if not command.follows_reruns:  # Only a run that an operator has continued sees the archive.
+        row = unless_archived(row)
     match row:
         case Completed(is_success=False) if command.follows_reruns and row.rerun_as is not None:
             context.send(

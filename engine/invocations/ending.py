@@ -1,4 +1,4 @@
-"""Ends invocations, and later deletes the expired or purged ones.
+"""Ends invocations, and later archives or deletes the expired or purged ones.
 
 Every invocation goes through the ``end`` function, whatever its status or outcome.
 """
@@ -9,10 +9,17 @@ from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.apply_version import LIFECYCLE
-from perdure.engine.invocations import awakeables, invocation_streams, legacy, records, transitions
+from perdure.engine.invocations import (
+    archive,
+    awakeables,
+    invocation_streams,
+    legacy,
+    records,
+    transitions,
+)
 from perdure.engine.invocations.admission import first_progress
 from perdure.engine.invocations.transition_types import Removal, Termination
-from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of
+from perdure.engine.outcomes import DEADLINE_EXCEEDED, ERASED, cancellation_of
 from perdure.engine.tables.invocations import (
     STATUS_OF,
     CancelReason,
@@ -24,6 +31,8 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Started,
     Status,
+    Success,
+    archive_period_ms,
 )
 from perdure.engine.tables.timers import TimerKind
 
@@ -68,7 +77,22 @@ def end(
         if termination.is_removed:
             legacy.remove_unstarted(termination)
             return
-    transitions.on_end(termination)
+    # An ordinary success has nothing to archive, and skips the check.
+    if isinstance(result, Success) and spec.run is None:
+        transitions.on_end(termination)
+    else:
+        _end_archivable(termination)
+
+
+def _end_archivable(end: Termination) -> None:
+    """Ends an invocation that operators may keep for longer than its retention period."""
+    if not end.is_removed and end.result is not ERASED:
+        end.archive_period_ms = archive_period_ms(end.spec, end.progress, end.outcome)
+    expires_now = end.archive_period_ms > 0 and not end.is_retained
+    end.is_retained |= expires_now
+    transitions.on_end(end)
+    if expires_now:
+        expire(end.context, end.id, TimerKind.EXPIRE_COMPLETION, end.spec.accepted_lsn)
 
 
 def progress_of(context: ApplyContext, row: Scheduled | Inboxed | Started) -> Progress:
@@ -100,15 +124,23 @@ def purge_journal(context: ApplyContext, target: InvocationId) -> OperatorResult
 
 
 def expire(context: ApplyContext, target: InvocationId, kind: TimerKind, accepted_lsn: int) -> None:
-    """Deletes a completed invocation or its journal at the end of the retention period."""
+    """Deletes a completed invocation or its journal at the end of the retention period.
+
+    A failure may be archived instead, which sets another timer.
+    """
     row = context.store.invocations.get(target)
     if not isinstance(row, Completed) or row.spec.accepted_lsn != accepted_lsn:
         return  # The invocation was purged, and its id may have been reused.
     removal = Removal(context, target, row.spec, row, is_expired=True)
-    if kind is TimerKind.EXPIRE_COMPLETION:
-        transitions.on_purge(removal)
-    else:
+    if kind is not TimerKind.EXPIRE_COMPLETION:
         _delete_journal(removal, row)
+    elif (row.is_success and row.spec.run is None) or not archive.archive(context, target, row):
+        transitions.on_purge(removal)
+
+
+def delete_archived(context: ApplyContext, target: InvocationId, row: Completed) -> None:
+    """Deletes an archived invocation, to make way for a new call with the same id."""
+    transitions.on_purge(Removal(context, target, row.spec, row, is_expired=True))
 
 
 def _delete_journal(removal: Removal, row: Completed) -> None:

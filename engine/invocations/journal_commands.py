@@ -180,6 +180,7 @@ def make_child(
         host=call.host,
         seed=call.seed,
         has_child_blocks=spec.has_child_blocks,
+        failure_retention_ms=call.failure_retention_ms,
     )
 
 

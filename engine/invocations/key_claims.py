@@ -19,6 +19,7 @@ from perdure.engine.commands.commands import ClaimKey
 from perdure.engine.invocations.admission import describe_existing
 from perdure.engine.invocations.shared_calls import expire_call, find_joined
 from perdure.engine.tables.calls import CLAIM, KeyClaim
+from perdure.engine.tables.invocations import unless_archived
 from perdure.engine.tables.keys import timer_key
 from perdure.engine.tables.timers import TimerKind
 
@@ -76,7 +77,7 @@ def _look_up(context: ApplyContext, command: ClaimKey) -> Existing | None:
     assert command.previous is not None
     store = context.store
     invocation = find_joined(store, command.previous) or command.previous
-    row = store.invocations.get(invocation)
+    row = unless_archived(store.invocations.get(invocation))
     if row is not None:
         return replace(describe_existing(store, invocation, row), invocation=invocation)
     if command.call is None:

@@ -6,7 +6,7 @@ In this module's function names, *record* means an invocation's ``Completed`` ro
 import msgspec
 
 from perdure.core.ids import InvocationId
-from perdure.engine.commands.apply_version import LIFECYCLE, RETRY_FACTS
+from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, LIFECYCLE, RETRY_FACTS
 from perdure.engine.invocations.journal_writer import update_indexes
 from perdure.engine.invocations.transition_types import (
     Handover,
@@ -49,10 +49,15 @@ def write_record(end: Termination) -> None:
     update_indexes(store, target, spec, end.status, Status.COMPLETED)
     if outcome and not is_success:
         store.outcomes.put(outcome_key(outcome, spec.created_at_ms, target), 0)
+    if not spec.completion_retention_ms:
+        return  # It is retained only for the archive, and expires within this record.
     expiry = context.now_ms + spec.completion_retention_ms
     context.set_shared_timer(expiry, TimerKind.EXPIRE_COMPLETION, target, spec.accepted_lsn)
-    if 0 < spec.journal_retention_ms < spec.completion_retention_ms:
-        expiry = context.now_ms + spec.journal_retention_ms
+    journal_ms = spec.journal_retention_ms
+    if journal_ms < end.archive_period_ms:
+        journal_ms = end.archive_period_ms
+    if 0 < journal_ms < spec.completion_retention_ms:
+        expiry = context.now_ms + journal_ms
         context.set_shared_timer(expiry, TimerKind.EXPIRE_JOURNAL, target, spec.accepted_lsn)
 
 
@@ -70,6 +75,8 @@ def supersede_record(rerun: RerunHandover) -> None:
         completion_retention_ms=command.completion_retention_ms,
         journal_retention_ms=command.journal_retention_ms,
     )
+    if context.store.apply_version >= ARCHIVED_FAILURES:
+        rerun.set_spec(failure_retention_ms=command.failure_retention_ms)
     is_replaced = rerun.new_id == rerun.id
     if is_replaced:
         _update_first_failure(rerun, row)
@@ -116,7 +123,7 @@ def trim_journal(end: Termination) -> None:
     store, progress = end.context.store, end.progress
     if progress.journal_length != progress.command_count:  # any other entry is a notification
         store.notifications.clear(end.id)
-    if not (end.is_retained and end.spec.journal_retention_ms):
+    if not (end.is_retained and (end.spec.journal_retention_ms or end.archive_period_ms)):
         store.journal.clear(end.id)
         store.events.clear(end.id)
         if progress.has_attempt_history:

@@ -143,6 +143,7 @@ def _as_rerun(command: Restart, row: Completed) -> Rerun:
         declared_input=row.spec.run.declared_input if row.spec.run is not None else None,
         keeps_awakeables=command.keeps_awakeables,
         options=command.options,
+        failure_retention_ms=command.failure_retention_ms,
     )
 
 

@@ -17,7 +17,7 @@ from perdure.engine.commands.commands import Invoke
 from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
 from perdure.engine.tables.calls import CALLER, REPEATED, SUMMARY, CallSummary, HandlerCall, Mark
 from perdure.engine.tables.coalescing import CoalescingOptions
-from perdure.engine.tables.invocations import FROM_SERVICES, Completed, Spec
+from perdure.engine.tables.invocations import FROM_SERVICES, Completed, Spec, unless_archived
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import PARTITION_KEY_BYTES
 from perdure.engine.tables.partition_store import PartitionStore
@@ -85,14 +85,14 @@ def record_call(
 def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | None:
     """Returns the id of the invocation that a call has joined.
 
-    Returns None if the call is unknown or the invocation has been deleted. Another call with the
+    Returns None if the call is unknown or the invocation has expired. Another call with the
     same id then counts as new, not as a duplicate.
     """
     entry = store.joined.get(call)
     if entry is None or store.apply_version < ACCOUNTED_CALLS:
         return entry
     invocation = InvocationId(entry[:INVOCATION_ID_BYTES])
-    exists = store.invocations.get(invocation) is not None
+    exists = unless_archived(store.invocations.get(invocation)) is not None
     return invocation if exists and entry == invocation + _generation(store, invocation) else None
 
 

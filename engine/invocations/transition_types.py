@@ -1,5 +1,7 @@
 """Defines the argument types for the lifecycle functions in ``transitions.py``."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from perdure.core.ids import InvocationId
@@ -19,6 +21,7 @@ from perdure.engine.tables.invocations import (
     Status,
 )
 from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.objects import Promise
 from perdure.proto.runs import Continuation, Run
 
 
@@ -75,6 +78,8 @@ class RerunHandover(Handover, kw_only=True):
     attaches_to_workflows: bool
     # If true, a failed invocation continues in place, and everything that refers to it stays valid.
     keeps_identity: bool
+    # The promises that an archived workflow's key has gained since the workflow expired.
+    newer_promises: Sequence[tuple[bytes, Promise]] = ()
 
 
 class Termination(msgspec.Struct):
@@ -102,6 +107,8 @@ class Termination(msgspec.Struct):
     is_removed: bool
     # The invocation leaves a completed record.
     is_retained: bool
+    # How long operators keep the invocation and its journal, or 0 if it won't be archived.
+    archive_period_ms: int = 0
 
 
 class Removal(msgspec.Struct):

@@ -16,6 +16,7 @@ import msgspec
 
 from perdure.engine.commands.actions import AbortAttempt
 from perdure.engine.invocations import (
+    archive,
     awakeables,
     callers,
     changed_arguments,
@@ -329,6 +330,14 @@ RESOURCES = (
         on_purge="They go with the record.",
     ),
     Resource(
+        name="archived state and promises",
+        tables=(TableId.ARCHIVED_STATE, TableId.ARCHIVED_PROMISES),
+        on_continue="Only a completed invocation is archived.",
+        on_rerun=archive.restore,
+        on_end="They are moved here when the invocation expires.",
+        on_purge=If("spec.target.kind", archive.delete),
+    ),
+    Resource(
         name="state and promises",
         tables=(
             *(TableId.STATE, TableId.INITIAL_STATE, TableId.NAMES),
@@ -338,6 +347,15 @@ RESOURCES = (
         on_rerun=workflow_state.roll_back,
         on_end=If("spec.target.kind", workflow_state.drop_unless_retained),
         on_purge=workflow_state.delete,
+        on_erase=workflow_state.erase,
+    ),
+    Resource(
+        name="promises used since archiving",
+        on_continue="Only a completed invocation is archived.",
+        on_rerun=archive.keep_newer_promises,
+        on_end="There are none until the invocation expires.",
+        on_purge="They wait for the key's next start.",
+        on_erase="They were deleted with the key's other promises.",
     ),
     Resource(
         name="reusable workflow key",

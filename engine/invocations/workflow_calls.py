@@ -22,6 +22,7 @@ from perdure.engine.invocations.workflow_uses import (
     group_in_latest_use,
     key_id_of,
     resolve_key,
+    supersede_archived,
 )
 from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.pools.shared_pools import prevent_rejection
@@ -61,8 +62,11 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
             prevent_rejection(context, pending.id)
         return _refuse(context, command, pending.id)
     if target.kind == HandlerKind.WORKFLOW_RUN:
-        latest = store.workflow_uses.get(latest_key(key_id))
-        return admit(context, command) if latest is None else _refuse(context, command, latest.id)
+        if (latest := store.workflow_uses.get(latest_key(key_id))) is not None:
+            return _refuse(context, command, latest.id)
+        if isinstance(outcome := admit(context, command), Accepted):
+            supersede_archived(store, key_id)
+        return outcome
     previous = resolve_key(store, key_id)
     if previous is not None and not _has_completed(store, previous):
         return _refuse(context, command, previous)

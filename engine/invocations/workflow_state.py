@@ -41,6 +41,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     result_bytes,
     split_filed_service,
+    unless_archived,
 )
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import state_suffix, text_suffix
@@ -133,10 +134,21 @@ def drop_unless_retained(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes a workflow's state and promises during a purge or erasure.
+    """Deletes a workflow's state and promises during a purge.
 
-    They are kept if a newer workflow has taken over the key.
+    They are kept if a newer workflow has taken over the key. An archived workflow has given up its
+    key, so the key's promises are meant for the next start.
     """
+    if removal.spec.target.kind != HandlerKind.WORKFLOW_RUN:
+        return
+    if removal.record is not None and removal.record.is_archived:
+        removal.context.store.initial_state.clear(removal.id)
+    else:
+        drop_workflow(removal.context, removal.id, removal.spec)
+
+
+def erase(removal: Removal) -> None:
+    """Like ``delete``, but includes what an archived workflow's key has gained since it expired."""
     drop_workflow(removal.context, removal.id, removal.spec)
 
 
@@ -238,7 +250,7 @@ def _position(store: PartitionStore, key_id: InvocationId) -> int:
     """Returns the ``Promise.position`` for a promise of this workflow key that is completed now."""
     if store.apply_version < PROMISE_POSITIONS:
         return 0
-    row = store.invocations.get(resolve_key(store, key_id) or key_id)
+    row = unless_archived(store.invocations.get(resolve_key(store, key_id) or key_id))
     if row is None:
         return 1
     if isinstance(row, Scheduled | Inboxed):

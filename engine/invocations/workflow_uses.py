@@ -10,6 +10,9 @@ is *superseded* and loses access to the state and promises.
 A new use is *pending* while awaiting admission to a shared pool. It only reserves the key, so that
 the previous use is left intact if the pool rejects the new one.
 
+Archiving the latest use frees the key, as deleting it would. The use is only remembered so that an
+operator can rerun it, until another workflow starts.
+
 Non-reusable workflows aren't tracked, and are never superseded.
 """
 
@@ -28,11 +31,12 @@ from perdure.engine.tables.invocations import (
     HandlerKind,
     Spec,
     Target,
+    unless_archived,
 )
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.objects import listeners_group
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.workflow_uses import Use, latest_key, pending_key
+from perdure.engine.tables.workflow_uses import Use, archived_key, latest_key, pending_key
 
 NOT_RUNNING = Failure(404, "the workflow is not running")
 NO_OBJECT = object_group("", "")
@@ -44,7 +48,8 @@ def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | N
     if (latest := store.workflow_uses.get(latest_key(key_id))) is not None:
         return latest.id
     is_earlier_use = store.workflow_uses.get(key_id) is not None
-    return None if is_earlier_use or store.invocations.get(key_id) is None else key_id
+    is_gone = is_earlier_use or unless_archived(store.invocations.get(key_id)) is None
+    return None if is_gone else key_id
 
 
 def key_id_of(target: Target, flow: FlowControl | None) -> InvocationId:
@@ -70,8 +75,11 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
     """
     if spec.target.kind < HandlerKind.WORKFLOW_RUN:
         return False
-    latest = store.workflow_uses.get(latest_key(key_id_of(spec.target, spec.flow)))
-    return store.workflow_uses.get(id) != latest
+    uses, key_id = store.workflow_uses, key_id_of(spec.target, spec.flow)
+    use = uses.get(id)
+    if use == uses.get(latest_key(key_id)):
+        return False
+    return use is None or use.id != id or use != uses.get(archived_key(key_id))
 
 
 def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
@@ -101,6 +109,31 @@ def adopt(store: PartitionStore, key_id: InvocationId) -> None:
         store.workflow_uses.put(latest_key(key_id), use)
 
 
+def set_aside(store: PartitionStore, id: InvocationId, spec: Spec) -> None:
+    """Frees the key of a workflow that is being archived, and that is the key's latest use."""
+    if (use := store.workflow_uses.get(id)) is not None:
+        key_id = key_id_of(spec.target, spec.flow)
+        store.workflow_uses.delete(latest_key(key_id))
+        store.workflow_uses.put(archived_key(key_id), use)
+
+
+def reinstate(store: PartitionStore, spec: Spec) -> None:
+    """Undoes ``set_aside`` for a rerun."""
+    key_id = key_id_of(spec.target, spec.flow)
+    if (use := store.workflow_uses.get(archived_key(key_id))) is not None:
+        store.workflow_uses.delete(archived_key(key_id))
+        store.workflow_uses.put(latest_key(key_id), use)
+
+
+def supersede_archived(store: PartitionStore, key_id: InvocationId) -> None:
+    """Marks a key's archived workflow as superseded, if there is one, because another starts."""
+    uses, row = store.workflow_uses, store.invocations.get(key_id)
+    if uses.get(archived_key(key_id)) is not None:
+        uses.delete(archived_key(key_id))
+    elif isinstance(row, Completed) and row.is_archived and uses.get(key_id) is None:
+        uses.put(key_id, Use(key_id, 0))  # It was started without key reuse.
+
+
 def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
     """Makes a newly accepted workflow the latest use of its key.
 
@@ -109,6 +142,7 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
     """
     store, key_id, group = context.store, key_id_of(spec.target, spec.flow), context.object_of(spec)
     adopt(store, key_id)
+    supersede_archived(store, key_id)
     reject_pending_promises(context, group)
     drop_object(store, group)
     store.workflow_uses.put(latest_key(key_id), use)
@@ -199,6 +233,6 @@ def forget(removal: Removal) -> None:
         return
     uses.delete(removal.id)
     key_id = key_id_of(spec.target, spec.flow)
-    for key in (latest_key(key_id), pending_key(key_id)):
+    for key in (latest_key(key_id), pending_key(key_id), archived_key(key_id)):
         if use.id == removal.id and uses.get(key) == use:
             uses.delete(key)

@@ -607,11 +607,6 @@ def archived_until_ms(row: Completed) -> int:
     return row.completed_at_ms + period_ms if period_ms > row.spec.completion_retention_ms else 0
 
 
-def longer_failure_retention(first_ms: int, second_ms: int) -> int:
-    """Returns the longer of two values of ``Spec.failure_retention_ms``."""
-    return max(first_ms, second_ms, key=abs)
-
-
 def modified_at_ms(row: Invocation) -> int:
     """Returns the time at which an invocation last changed."""
     match row:

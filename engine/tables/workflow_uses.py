@@ -7,6 +7,7 @@ Each such workflow is a *use* of the key. Workflows that run once per key have n
 | --- | --- | --- |
 | ``workflow_uses`` | key id, the byte ``k`` | the latest ``Use`` |
 | | key id, the byte ``p`` | the ``Use`` awaiting admission to a shared pool |
+| | key id, the byte ``a`` | the latest ``Use``, in place of ``k``, once it is archived |
 | | invocation id (main or shared handler) | the invocation's ``Use`` |
 """
 
@@ -57,6 +58,11 @@ def handler_kind(kind: int) -> int:
 def latest_key(key_id: InvocationId) -> bytes:
     """Returns the table key under which a reusable workflow's latest use is stored."""
     return key_id + b"k"
+
+
+def archived_key(key_id: InvocationId) -> bytes:
+    """Returns the table key under which the latest use is stored once it has been archived."""
+    return key_id + b"a"
 
 
 def pending_key(key_id: InvocationId) -> bytes:

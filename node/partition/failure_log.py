@@ -26,6 +26,8 @@ class FailureLog:
         self._failures = Counter[str]()
         self._missed_deadlines = Counter[str]()
         self._timer = Timer()
+        # The last day on which each handler was reported to have used up its allowance.
+        self._full_days: dict[str, int] = {}
 
     def add(
         self, id: InvocationId, handler: str, failure: Failure, outcome: InvocationOutcome
@@ -48,6 +50,20 @@ class FailureLog:
             )
         else:
             log.warning("invocation.deadline.missed", id=format_invocation_id(id), handler=handler)
+
+    def add_unarchived(self, handler: str, day: int) -> None:
+        """Warns that a handler's failures no longer fit in the archive, at most once a day.
+
+        Each partition has its own allowance, and reports it separately.
+        """
+        if self._full_days.get(handler) != day:
+            self._full_days[handler] = day
+            log.warning(
+                "invocation.archive.full",
+                handler=handler,
+                reason="the handler's failures have exceeded today's allowance: "
+                "set retention.failures to keep them all",
+            )
 
     def flush(self) -> None:
         """Reports how many invocations weren't logged, and resets the limits."""

@@ -18,7 +18,15 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Command
 from perdure.engine.invocations.admission import expires_at_ms
 from perdure.engine.invocations.workflow_uses import group_in_latest_use, resolve_key
-from perdure.engine.tables.invocations import Completed, Inboxed, Invoked, Result, Scheduled, Target
+from perdure.engine.tables.invocations import (
+    Completed,
+    Inboxed,
+    Invoked,
+    Result,
+    Scheduled,
+    Target,
+    unless_archived,
+)
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.invoker.waits import Waits, merge_waits
@@ -379,7 +387,7 @@ def find_invocation(
     ``session``, if any, to get an accurate ``is_started`` field. The tables show no sign of an
     attempt until it records something.
     """
-    row = store.invocations.get(invocation)
+    row = unless_archived(store.invocations.get(invocation))
     match row:
         case None:
             return None

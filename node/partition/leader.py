@@ -21,6 +21,7 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import (
     AbortAttempt,
     Action,
+    ArchiveFull,
     CallDecided,
     CheckBackOff,
     FinishAttempt,
@@ -453,6 +454,8 @@ class Leader:
                     self.invoker.on_start_decided(action.id, action.pool, action.is_allowed)
                 case CallDecided():
                     self._undecided.decide(action.id, action.refusal)
+                case ArchiveFull() if self.failure_log is not None:
+                    self.failure_log.add_unarchived(action.handler, action.day)
                 case WorkflowDropped():
                     self._drop_workflow(action)
                 case StreamChanged() | ForkDecided():

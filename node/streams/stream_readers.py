@@ -15,7 +15,7 @@ from perdure.engine.commands.stream_commands import StreamOutcome, StreamResult
 from perdure.engine.invocations.invocation_streams import OUTCOME_WORDS
 from perdure.engine.outcomes import outcome_of
 from perdure.engine.streams.chunks import standing
-from perdure.engine.tables.invocations import Completed
+from perdure.engine.tables.invocations import Completed, unless_archived
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.streams import (
     JSON,
@@ -373,7 +373,7 @@ class StreamReaders:
         Returns None if ``name`` isn't the main stream of an existing invocation.
         """
         owner = split_stream_name(name)
-        row = self._store.invocations.get(owner[0]) if owner is not None else None
+        row = unless_archived(self._store.invocations.get(owner[0])) if owner is not None else None
         if owner is None or owner[1] or row is None:
             return None
         if not isinstance(row, Completed):

@@ -1,0 +1,127 @@
+"""Keeps a failure for operators after it has expired for callers and handlers.
+
+An archived invocation keeps its row, result, journal and indexes. Anything that looks it up on
+behalf of a program must use ``unless_archived``, and a new call with the same id deletes it.
+
+A workflow's key must behave as if the workflow had been deleted. Its state and resolved promises
+therefore move to rows under its id, and a rerun moves them back.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId
+from perdure.engine import objects
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import ArchiveFull
+from perdure.engine.invocations import workflow_uses
+from perdure.engine.invocations.transition_types import Removal, RerunHandover
+from perdure.engine.statistics import Charge, charge_allowance
+from perdure.engine.tables.daily_totals import DAY_MS
+from perdure.engine.tables.invocations import (
+    Completed,
+    HandlerKind,
+    archived_until_ms,
+    object_of,
+    result_bytes,
+)
+from perdure.engine.tables.objects import Promise
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import TimerKind
+
+# Stands for the invocation's own row and its index entries.
+_CHARGED_BYTES_MIN = 1024
+
+
+def archive(context: ApplyContext, id: InvocationId, row: Completed) -> bool:
+    """Archives an invocation that has expired. Returns False if it must be deleted instead."""
+    store, spec, until_ms = context.store, row.spec, archived_until_ms(row)
+    if row.is_archived or until_ms <= context.now_ms:
+        return False
+    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    holds_key = is_workflow and not workflow_uses.is_superseded(store, id, spec)
+    if spec.failure_retention_ms < 0 and not _charge(context, id, row, holds_key):
+        return False
+    if holds_key:
+        _move_from_key(store, id, context.object_of(spec))
+        workflow_uses.set_aside(store, id, spec)
+    store.invocations.put(id, replace(row, is_archived=True))
+    context.set_shared_timer(until_ms, TimerKind.EXPIRE_COMPLETION, id, spec.accepted_lsn)
+    return True
+
+
+def restore(rerun: RerunHandover) -> None:
+    """Moves an archived workflow's state and promises back to its key.
+
+    Promises that have been used since it was archived are set aside for ``keep_newer_promises``.
+    State can only have been written by an operator, whose values are kept.
+    """
+    store, row = rerun.context.store, rerun.row
+    is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
+    if not (is_workflow and isinstance(row, Completed) and row.is_archived):
+        return
+    group = rerun.context.object_of(row.spec)
+    for suffix, entry in store.archived_state.scan(rerun.id):
+        if store.state.get(group, suffix) is None:
+            objects.set_state(rerun.context, group, entry.key, entry.value)
+    rerun.newer_promises = store.promises.scan(group)
+    for suffix, promise in store.archived_promises.scan(rerun.id):
+        store.promises.put(group, suffix, promise, _promise_bytes(promise))
+    _clear(store, rerun.id)
+    workflow_uses.reinstate(store, row.spec)
+
+
+def keep_newer_promises(rerun: RerunHandover) -> None:
+    """Merges the promises that ``restore`` set aside with those that survived the rollback.
+
+    An archived result wins, because the retained commands may depend on it. Any handler that is
+    waiting for that promise receives the result.
+    """
+    context, promises = rerun.context, rerun.context.store.promises
+    for suffix, newer in rerun.newer_promises:
+        group = context.object_of(rerun.spec)
+        kept = promises.get(group, suffix)
+        if kept is None:
+            promises.put(group, suffix, newer, _promise_bytes(newer))
+        elif kept.result is not None and newer.result is None:
+            objects.notify_listeners(context, group, suffix, kept.result)
+
+
+def delete(removal: Removal) -> None:
+    """Deletes an archived workflow's state and promises."""
+    if removal.record is not None and removal.record.is_archived:
+        _clear(removal.context.store, removal.id)
+
+
+def _charge(context: ApplyContext, id: InvocationId, row: Completed, holds_key: bool) -> bool:
+    """Counts an invocation towards its handler's daily allowance. Returns whether it fits."""
+    store, result = context.store, context.store.results.get(id)
+    size = result_bytes(result) if result is not None else 0
+    size += sum(len(entry.payload) for _, entry in store.journal.scan(id))
+    if holds_key:
+        group = object_of(row.spec)
+        size += sum(len(entry.key) + len(entry.value) for _, entry in store.state.scan(group))
+        size += sum(_promise_bytes(promise) for _, promise in store.promises.scan(group))
+    charge = charge_allowance(context, row.spec.target, max(size, _CHARGED_BYTES_MIN))
+    if charge is Charge.FIRST_REFUSAL:
+        context.actions.append(
+            ArchiveFull(row.spec.target.handler_name(), context.now_ms // DAY_MS)
+        )
+    return charge is Charge.FITS
+
+
+def _move_from_key(store: PartitionStore, id: InvocationId, group: bytes) -> None:
+    for suffix, entry in store.state.scan(group):
+        store.archived_state.put(id, suffix, entry, len(entry.key) + len(entry.value))
+    for suffix, promise in store.promises.scan(group):
+        if promise.result is not None:
+            store.archived_promises.put(id, suffix, promise, _promise_bytes(promise))
+    objects.drop_object(store, group)
+
+
+def _clear(store: PartitionStore, id: InvocationId) -> None:
+    store.archived_state.clear(id)
+    store.archived_promises.clear(id)
+
+
+def _promise_bytes(promise: Promise) -> int:
+    return result_bytes(promise.result) if promise.result is not None else 0
