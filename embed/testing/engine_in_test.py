@@ -54,7 +54,7 @@ _ATTEMPTS = 5
 _NEVER_MS = 2**42
 _CONFIG = Config(
     shutdown_timeout_ms=0,
-    retention=RetentionConfig(journal_ms=_NEVER_MS, idempotency_ms=_NEVER_MS),
+    retention=RetentionConfig(journal_ms=_NEVER_MS, idempotency_ms=_NEVER_MS, failures_ms=0),
     worker=WorkerConfig(partition_count=1),
     retry=RetryConfig(
         initial_interval_ms=1, attempts_max=_ATTEMPTS, on_max_attempts=OnMaxAttempts.PAUSE

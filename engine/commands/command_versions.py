@@ -10,6 +10,7 @@ from typing import get_args
 from perdure.engine.commands.apply_version import (
     ACCEPTED_ARGUMENTS,
     ACCOUNTED_CALLS,
+    ARCHIVED_FAILURES,
     BACKFILLED_RUNS,
     CALL_OWNERSHIP,
     COALESCING,
@@ -76,7 +77,7 @@ from perdure.engine.commands.pool_commands import (
 )
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
 from perdure.engine.tables.coalescing import CoalescingRow
-from perdure.engine.tables.ruleset import ALL_HANDLERS, RuleRow, ServicePause, Subscription
+from perdure.engine.tables.ruleset import ALL_HANDLERS, Hook, RuleRow, ServicePause, Subscription
 from perdure.engine.tables.workflow_uses import ReusableKind
 
 _SINCE: dict[type[Command], int] = {
@@ -131,6 +132,8 @@ def needed_version(command: Command) -> int:
         return STREAM_WRITERS
     if isinstance(command, Invoke | PatchState) and command.flow is not None:
         return SHARED_POOLS if command.flow.pools or command.flow.lateness else FLOW_CONTROL
+    if type(command) is AdoptRules and any(_archives_failures(row) for _, row in command.put):
+        return ARCHIVED_FAILURES
     if type(command) is AdoptRules and any(_prevents_overlap(row) for _, row in command.put):
         return ORDERED_DEBOUNCING
     if type(command) is AdoptRules and any(type(row) is ServicePause for _, row in command.put):
@@ -138,6 +141,10 @@ def needed_version(command: Command) -> int:
     if type(command) is AdoptRules and any(_shares_outbox(row) for _, row in command.put):
         return WHOLE_OUTBOXES
     return _SINCE.get(type(command), 1)
+
+
+def _archives_failures(row: RuleRow) -> bool:
+    return isinstance(row, Hook) and row.failure_retention_ms != 0
 
 
 def _prevents_overlap(row: RuleRow) -> bool:

@@ -378,6 +378,17 @@ class RetentionConfig(msgspec.Struct, frozen=True, kw_only=True):
         ALL_NODES,
         "How long to retain the result, state and promises of a completed workflow.",
     )
+    failures_ms: int | None = setting(
+        None,
+        optional(duration(), "auto"),
+        ALL_NODES,
+        "How long operators can find, debug and continue a failed invocation after it has ended. "
+        "Once its other retention periods have passed, it is archived with its journal, and has "
+        "expired for callers and handlers. `0s` turns archiving off. `auto` means seven days "
+        "within a daily disk allowance for each handler, or `0s` if one of the three settings "
+        "above is set. The maximums below apply, and a service's or handler's own retention is "
+        "never extended.",
+    )
     journal_ms_max: int | None = setting(
         None,
         optional(duration(), "unlimited"),

@@ -38,6 +38,8 @@ PLATFORM_PORT = "PORT"
 
 SETTINGS: dict[KeyPath, Setting] = {setting.path: setting for setting in settings()}
 _BIND_IP: KeyPath = ("bind-ip",)
+_FAILURES = ("retention", "failures")
+_RETENTIONS = [("retention", name) for name in ("journal", "idempotency", "workflow-completion")]
 _INGRESS: KeyPath = ("ingress", "bind-address")
 _LISTENERS: tuple[KeyPath, ...] = (
     ("bind-address",),
@@ -177,6 +179,7 @@ def resolve(
     given = frozenset(layers.sources)
     has_ingress_address = _INGRESS in layers.values
     _apply_bind_ip(layers)
+    _apply_chosen_retention(layers)
     if not has_ingress_address:
         _apply_platform_port(layers, environment.get(PLATFORM_PORT, "").strip())
     if not is_lenient:  # only a server opens all of these ports
@@ -399,6 +402,14 @@ def _check_listeners(layers: _Layers) -> None:
                 f"{setting.key} and {used[address]} are both {address}: give them different ports"
             )
         used[address] = setting.key
+
+
+def _apply_chosen_retention(layers: _Layers) -> None:
+    """Turns off the default archive of failures, which would extend a chosen retention period."""
+    chosen = [path for path in _RETENTIONS if path in layers.values]
+    if chosen and layers.values.get(_FAILURES) is None:
+        layers.values[_FAILURES] = 0
+        layers.sources[SETTINGS[_FAILURES].key] = layers.sources[SETTINGS[chosen[0]].key]
 
 
 def build_config(values: Mapping[KeyPath, object]) -> Config:

@@ -13,6 +13,7 @@ def to_defaults(config: Config) -> Defaults:
         journal_retention_ms=retention.journal_ms,
         idempotency_retention_ms=retention.idempotency_ms,
         workflow_completion_retention_ms=retention.workflow_completion_ms,
+        failure_retention_ms=retention.failures_ms,
         journal_retention_ms_max=retention.journal_ms_max,
         idempotency_retention_ms_max=retention.idempotency_ms_max,
         workflow_completion_retention_ms_max=retention.workflow_completion_ms_max,

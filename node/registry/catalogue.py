@@ -57,6 +57,13 @@ STICKY = "perdure.sticky"
 _SDK = "perdure-sdk-"
 _SDK_BEFORE_0_6 = "perdure-sdk-python"  # later releases append their version
 _DAY_MS = 24 * 3600 * 1000
+# A week covers a weekend or a holiday between a failure and its discovery.
+_FAILURE_RETENTION_MS = 7 * _DAY_MS
+_RETENTIONS = (
+    "journal_retention_ms",
+    "idempotency_retention_ms",
+    "workflow_completion_retention_ms",
+)
 _RETRY = InvocationRetryPolicy(
     initial_interval_ms=500,
     exponentiation_factor=2.0,
@@ -73,6 +80,8 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     journal_retention_ms: int = _DAY_MS
     idempotency_retention_ms: int = _DAY_MS
     workflow_completion_retention_ms: int = _DAY_MS
+    # None selects the default period, which applies only within each handler's allowance.
+    failure_retention_ms: int | None = None
     journal_retention_ms_max: int | None = None
     idempotency_retention_ms_max: int | None = None
     workflow_completion_retention_ms_max: int | None = None
@@ -87,22 +96,27 @@ class Effective(msgspec.Struct, frozen=True, kw_only=True):
     abort_timeout_ms: int
     completion_retention_ms: int
     journal_retention_ms: int
+    # See ``Spec.failure_retention_ms``. The second is for workflow runs and calls with an
+    # idempotency key, which have a maximum of their own.
+    failure_retention_ms: int
+    keyed_failure_retention_ms: int
     eager_state_bytes_max: int
     # The state keys to send at the start of an attempt, or None for all of them.
     eager_state_keys: tuple[bytes, ...] | None
     retry: InvocationRetryPolicy
     public: bool
 
-    def retention(self, kind: int, has_idempotency_key: bool) -> tuple[int, int]:
-        """Returns the retention periods of a call's result and journal, in milliseconds.
+    def retention(self, kind: int, has_idempotency_key: bool) -> tuple[int, int, int]:
+        """Returns the retention periods of a call's result, journal and failure, in milliseconds.
 
         Workflow runs and calls with an idempotency key have a separate result retention, which also
         caps the journal retention. For other calls, the journal retention applies to both.
         """
         if kind == HandlerKind.WORKFLOW_RUN or has_idempotency_key:
             completion = self.completion_retention_ms
-            return completion, min(self.journal_retention_ms, completion)
-        return self.journal_retention_ms, self.journal_retention_ms
+            journal = min(self.journal_retention_ms, completion)
+            return completion, journal, self.keyed_failure_retention_ms
+        return self.journal_retention_ms, self.journal_retention_ms, self.failure_retention_ms
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
@@ -407,11 +421,11 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
     if is_run:
         completion = _first(layers, "workflow_completion_retention_ms")
         completion = defaults.workflow_completion_retention_ms if completion is None else completion
-        completion = _clamp(completion, defaults.workflow_completion_retention_ms_max)
+        completion_max = defaults.workflow_completion_retention_ms_max
     else:
         completion = _first(layers, "idempotency_retention_ms")
         completion = defaults.idempotency_retention_ms if completion is None else completion
-        completion = _clamp(completion, defaults.idempotency_retention_ms_max)
+        completion_max = defaults.idempotency_retention_ms_max
     journal = _first(layers, "journal_retention_ms")
     inactivity = _first(layers, "inactivity_timeout_ms")
     abort = _first(layers, "abort_timeout_ms")
@@ -420,11 +434,13 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
     return Effective(
         inactivity_timeout_ms=defaults.inactivity_timeout_ms if inactivity is None else inactivity,
         abort_timeout_ms=defaults.abort_timeout_ms if abort is None else abort,
-        completion_retention_ms=completion,
+        completion_retention_ms=_clamp(completion, completion_max),
         journal_retention_ms=_clamp(
             defaults.journal_retention_ms if journal is None else journal,
             defaults.journal_retention_ms_max,
         ),
+        failure_retention_ms=_failure_retention(defaults, layers, None),
+        keyed_failure_retention_ms=_failure_retention(defaults, layers, completion_max),
         # The configured limit doesn't apply to keys that the manifest lists explicitly.
         eager_state_bytes_max=(
             defaults.eager_state_bytes_max if keys is None else EAGER_STATE_BYTES_MAX
@@ -436,6 +452,16 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
         ),
         public=service.public if handler.public is None else service.public and handler.public,
     )
+
+
+def _failure_retention(defaults: Defaults, layers: tuple[Options, ...], maximum: int | None) -> int:
+    """Returns a value for ``Spec.failure_retention_ms``, which is negative for the default."""
+    if any(_first(layers, field) is not None for field in _RETENTIONS):
+        return 0  # The period may have been chosen to limit how long personal data is stored.
+    chosen = defaults.failure_retention_ms
+    period = _FAILURE_RETENTION_MS if chosen is None else chosen
+    period = _clamp(_clamp(period, defaults.journal_retention_ms_max), maximum)
+    return -period if chosen is None else period
 
 
 def _first(layers: tuple[Options, ...], field: str) -> int | None:

@@ -15,7 +15,7 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.schedules.declared import check_declarations
-from perdure.node.webhooks.hooks import forward_events, forward_outdated, handlers_with_call_options
+from perdure.node.webhooks.hooks import forward_events, forward_outdated, handlers_with_call_options, shorten_failure_retention
 
 
 def check_discovered(discovered: Discovered) -> None:
@@ -83,7 +83,8 @@ class HookRepair:
         self._repair_if_outdated()
 
     def _repaired(self, ruleset: Ruleset) -> Ruleset:
-        return forward_outdated(ruleset, self._registry.catalogue)
+        catalogue = self._registry.catalogue
+        return forward_outdated(shorten_failure_retention(ruleset, catalogue), catalogue)
 
     def _is_outdated(self) -> bool:
         return self._repaired(self._rules.ruleset).hooks != self._rules.ruleset.hooks

@@ -85,7 +85,8 @@ def make_hook(
         events=tuple(dict.fromkeys(events)),
         to=settings.to,
         target=target,
-        retention=retention,
+        retention=retention[:2],
+        failure_retention_ms=retention[2],
         source=source,
         handlers=tuple(dict.fromkeys(settings.handlers)),
         include=tuple(dict.fromkeys(settings.include)),
@@ -95,10 +96,10 @@ def make_hook(
     )
 
 
-def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
+def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int, int]]:
     """Chooses the handler that receives a hook's events.
 
-    Returns the target, and the retention periods for its results and journals.
+    Returns the target, and the retention periods for its results, journals and failures.
 
     Events for a URL go to the built-in ``deliver`` handler. Events for a handler normally go
     directly to that handler. If per-call options such as debouncing apply, the events pass through
@@ -137,7 +138,7 @@ def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
     )
 
 
-def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
+def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int, int]]:
     """Returns the target and retention periods of the built-in handler that forwards events."""
     route = catalogue.latest(SERVICE, FORWARD)
     assert route is not None
@@ -154,7 +155,7 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
     for name, hook in ruleset.hooks.items():
         if f"{hook.target.service}/{hook.target.handler}" in handlers:
             target, retention = _forward(name, catalogue)
-            changed[name] = replace(hook, target=target, retention=retention)
+            changed[name] = replace(hook, target=target, retention=retention[:2])
     return replace(ruleset, hooks=changed) if changed != ruleset.hooks else ruleset
 
 
@@ -184,12 +185,27 @@ def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
             continue
         kind = route.handler.kind
         has_changed = (target.kind, hook.retention) != (
-            kind,
-            route.effective.retention(kind, False),
+            kind, route.effective.retention(kind, False)[:2]
         )
         if has_changed or _has_call_options(catalogue, target.service, route):
             outdated.add(target.handler_name())
     return forward_events(ruleset, outdated, catalogue)
+
+
+def shorten_failure_retention(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
+    """Returns a ruleset in which no hook archives its failed calls for longer than it now should.
+
+    The period is never lengthened, so nodes with different settings can't keep undoing each other's
+    changes, and no older node receives a field that it would drop.
+    """
+    changed = dict(ruleset.hooks)
+    for name, hook in ruleset.hooks.items():
+        route = catalogue.latest(hook.target.service, hook.target.handler)
+        if route is None:
+            continue
+        if abs(period_ms := route.effective.failure_retention_ms) < abs(hook.failure_retention_ms):
+            changed[name] = replace(hook, failure_retention_ms=period_ms)
+    return replace(ruleset, hooks=changed) if changed != ruleset.hooks else ruleset
 
 
 def _check_words(what: str, words: tuple[str, ...], known: tuple[str, ...]) -> None:

@@ -274,15 +274,19 @@ async def restart(
                 "cancellation: name the compensation with --from-step (from_step in the admin API)"
             )
         from_index = min(from_index, plan.cut - 1)  # A step is repeated with its announcement.
-    retention = (
+    completion_ms, journal_ms, failure_ms = (
         route.effective.retention(spec.target.kind, False)
         if route is not None
-        else (spec.completion_retention_ms, spec.journal_retention_ms)
+        else (spec.completion_retention_ms, spec.journal_retention_ms, spec.failure_retention_ms)
     )
     fresh = make_invocation_id(
         partition_key_of(target), ulid(context.clock.now_ms(), context.entropy)
     )
-    command = Restart(target, fresh, from_index, pin, *retention, keeps_awakeables=is_perdure_sdk)
+    command = Restart(
+        *(target, fresh, from_index, pin, completion_ms, journal_ms),
+        keeps_awakeables=is_perdure_sdk,
+        failure_retention_ms=failure_ms,
+    )
     if route is not None:
         options = _current_options(context, target, spec, route)
         command = msgspec.structs.replace(command, options=options)
@@ -433,9 +437,10 @@ def _make_rerun(
     if not (keeps_identity or interrupts or spec.target.kind == HandlerKind.WORKFLOW_RUN):
         new_id = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
     has_key = keeps_identity and spec.idempotency_key is not None
+    completion_ms, journal_ms, failure_ms = route.effective.retention(spec.target.kind, has_key)
     return Rerun(
-        *(target, spec.accepted_lsn, new_id, cut, pin),
-        *route.effective.retention(spec.target.kind, has_key),
+        *(target, spec.accepted_lsn, new_id, cut, pin, completion_ms, journal_ms),
+        failure_retention_ms=failure_ms,
         declared_input=declared or route.declared_input(spec.created_at_ms),
         keeps_awakeables=serving.is_perdure_sdk,
         options=_current_options(context, target, spec, route),

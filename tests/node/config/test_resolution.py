@@ -99,7 +99,9 @@ def test_shown_default_parses_back_from_every_source(row: Setting) -> None:
         load(env={row.variable: text}),
         load(flags={row.path: (text, "--flag")}),
     ):
-        assert loaded.config == Config()
+        # Choosing a retention period turns off the default archive, whatever the period is.
+        assert replace(loaded.config.retention, failures_ms=None) == Config().retention
+        assert replace(loaded.config, retention=Config().retention) == Config()
         assert loaded.sources[row.key].kind is not SourceKind.DEFAULT
 
 
@@ -462,6 +464,21 @@ def test_service_defaults_match_registry_defaults() -> None:
     found, expected = to_defaults(Config()), Defaults()
     assert astuple(found.retry) == astuple(expected.retry)
     assert replace(found, retry=expected.retry) == expected
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("", None),
+        ('journal-max = "30d"', None),
+        ('journal = "1d"', 0),
+        ('idempotency = "1d"', 0),
+        ('workflow-completion = "1d"\nfailures = "auto"', 0),
+        ('journal = "0s"\nfailures = "2s"', 2000),
+    ],
+)
+def test_chosen_retention_turns_off_the_default_archive(lines: str, expected: int | None) -> None:
+    assert to_defaults(load(f"[retention]\n{lines}").config).failure_retention_ms == expected
 
 
 def test_service_defaults_come_from_settings() -> None:

@@ -17,6 +17,7 @@ from perdure.node.registry.model import (
 )
 from perdure.web.request_stream import Origin
 
+_WEEK_MS = 7 * 86_400_000
 _MAYBE_MS = st.none() | st.integers(0, 1_000_000)
 
 
@@ -66,7 +67,39 @@ def test_retention_by_kind_and_idempotency_key(
         workflow_completion_retention_ms=20, idempotency_retention_ms=30, journal_retention_ms=40
     )
     found = effective(Defaults(), *make_service(options, Options(), kind))
-    assert found.retention(kind, has_key) == expected
+    assert found.retention(kind, has_key) == (*expected, 0)
+
+
+@pytest.mark.parametrize(
+    ("defaults", "plain", "keyed", "workflow"),
+    [
+        (Defaults(), -_WEEK_MS, -_WEEK_MS, -_WEEK_MS),
+        (Defaults(failure_retention_ms=0), 0, 0, 0),
+        (Defaults(failure_retention_ms=50, journal_retention_ms=0), 50, 50, 50),
+        (Defaults(journal_retention_ms_max=9), -9, -9, -9),
+        (Defaults(failure_retention_ms=50, idempotency_retention_ms_max=9), 50, 9, 50),
+        (Defaults(failure_retention_ms=50, workflow_completion_retention_ms_max=9), 50, 50, 9),
+    ],
+)
+def test_maximums_cap_the_retention_of_failures(
+    defaults: Defaults, plain: int, keyed: int, workflow: int
+) -> None:
+    def period(kind: HandlerKind, has_key: bool) -> int:
+        found = effective(defaults, *make_service(Options(), Options(), kind))
+        return found.retention(kind, has_key)[2]
+
+    assert period(HandlerKind.SERVICE, False) == plain
+    assert period(HandlerKind.SERVICE, True) == keyed
+    assert period(HandlerKind.WORKFLOW_RUN, False) == workflow
+
+
+@pytest.mark.parametrize("name", ["journal", "idempotency", "workflow_completion"])
+@pytest.mark.parametrize("chosen", [None, _WEEK_MS])
+def test_own_retention_is_never_extended(name: str, chosen: int | None) -> None:
+    own = Options(**{f"{name}_retention_ms": Defaults().journal_retention_ms})
+    for layers in ((own, Options()), (Options(), own)):
+        found = effective(Defaults(failure_retention_ms=chosen), *make_service(*layers))
+        assert (found.failure_retention_ms, found.keyed_failure_retention_ms) == (0, 0)
 
 
 def test_services_can_set_each_field_of_the_retry_policy() -> None:
