@@ -124,6 +124,9 @@ class Invocation(msgspec.Struct, kw_only=True):
     - `rerun_as` is the ID of the invocation's latest rerun or retry, if that has another ID.
     - `continued_at` is when the invocation last continued from a failure under its own ID.
       Durations and waits are measured from then.
+    - `expires_at` is when a completed invocation expires for callers and handlers. If operators
+      keep it for longer, `archived_until` is when it is deleted, unless its handler's allowance has
+      run out by `expires_at`. `is_archived` is true between those two times.
     - `has_incomplete_saga` is true if a compensation has failed or was skipped.
     - `left_to` lists the callers to retry instead of a call that they have awaited. It is set only
       in a list of `result=unresolved`.
@@ -156,6 +159,8 @@ class Invocation(msgspec.Struct, kw_only=True):
     next_retry_at: Given[Time] = UNSET
     completed_at: Given[Time] = UNSET
     expires_at: Given[Time] = UNSET
+    archived_until: Given[Time] = UNSET
+    is_archived: Given[bool] = UNSET
     result: Given[Outcome] = UNSET
     is_cancelling: Given[bool] = UNSET
     cancel_reason: Given[CancelReasonName] = UNSET
@@ -310,6 +315,9 @@ def summary(
         invocation.completed_at = format_time(row.completed_at_ms)
         invocation.result = _outcome(row, result)
         invocation.expires_at = format_time(row.completed_at_ms + spec.completion_retention_ms)
+        if until_ms := invocations.archived_until_ms(row):
+            invocation.archived_until = format_time(until_ms)
+        invocation.is_archived = row.is_archived or UNSET
         if row.rerun_as is not None:
             invocation.rerun_as = format_invocation_id(row.rerun_as)
     return invocation

@@ -28,6 +28,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.timestamps import parse_time
 from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables.invocations import (
+    archived_until_ms,
     Completed,
     Failure,
     HandlerKind,
@@ -625,7 +626,7 @@ def _completed(row: Completed, result: Result | None) -> Reason:
         short="succeeded",
         sentence="succeeded",
         since=format_time(row.completed_at_ms),
-        next_at=format_time(expires_at_ms),
+        next_at=format_time(archived_until_ms(row) if row.is_archived else expires_at_ms),
     )
     if row.is_success:
         return reason
