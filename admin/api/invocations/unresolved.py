@@ -1,7 +1,8 @@
 """Decides which failures still need a retry, and which of them have the same cause.
 
 A failure is *unresolved* if the invocation failed or missed its deadline, and neither a rerun of
-its own nor one of its caller has repeated it. If the rerun fails too, it counts instead.
+its own nor one of its caller has repeated it. If the rerun fails too, it counts instead. An
+archived call is also resolved if its callers have received the failure and carried on.
 """
 
 import asyncio
@@ -70,6 +71,8 @@ class RepeatedCalls:
     ) -> bool:
         """Returns whether all calls to a local invocation are known to have been repeated.
 
+        For an archived invocation, it is enough that they were all handled.
+
         If they were awaited, and have yet to be repeated, this sets ``shown.left_to``.
 
         Once a caller is unreachable, the rest of the page counts as unresolved, so that an outage
@@ -82,16 +85,20 @@ class RepeatedCalls:
         if not is_complete or not self._is_reachable:
             return False
         is_stopped = has_been_stopped(store, id)
+        is_handled = isinstance(row, invocations.Completed) and row.is_archived
         found: list[Repetition] = []
         try:
             async with asyncio.timeout(_CALLER_TIMEOUT_S):
                 for call in calls:
                     found.append(await find_repetition(context, call, original, is_stopped))
-                    if found[-1].state == NEVER.state:
+                    is_handled &= found[-1].is_handled and not call.is_cleanup
+                    if found[-1].state == NEVER.state and not is_handled:
                         return False
         except (PerdureError, TimeoutError):
             self._is_reachable = False
             return False
+        if is_handled or any(each.state == NEVER.state for each in found):
+            return is_handled
         callers = combine(found).caller_ids
         if callers and all(call.is_awaited for call in calls):
             shown.left_to = [*callers]

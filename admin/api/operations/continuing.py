@@ -12,13 +12,17 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.operations.actions import check_retry, rerun
 from perdure.admin.api.operations.retry_decision import WarningCode
-from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
+from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, WaitingCaller, with_run
 from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.rerun_safety.rerun_points import Cut
 from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
-from perdure.engine.commands.apply_version import KEPT_IDENTITY
-from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of
+from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, KEPT_IDENTITY
+from perdure.engine.invocations.children import calls_in
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
+from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of, origin_of
 from perdure.node.invoker.protocol.rerun_state import has_stale_reads
 
 Submit = Callable[[Context, Iterable[str], RetryOptions], Awaitable[list[RetryVerdict]]]
@@ -49,12 +53,13 @@ async def continue_tree(
     """Continues an invocation's failed calls and then the invocation, or only checks them."""
     start = point.cut if point.restarts_saga else Cut(point.cut, point.compensation)
     callees = [*map(format_invocation_id, point.callees)]
+    store = context.gateway.store(partition_key_of(target))
     inner = replace(
         options,
         include=tuple(each for each in options.include if each in _INHERITED),
         caller_path=(*options.caller_path, verdict.id),
+        caller=_describe_caller(store, target, row, point),
     )
-    store = context.gateway.store(partition_key_of(target))
     if store.apply_version >= KEPT_IDENTITY:  # Older nodes can't decode these warnings.
         verdict = replace(verdict, warnings=(*verdict.warnings, *_warnings_of(point)))
     if row.spec.target.kind == HandlerKind.EXCLUSIVE:
@@ -83,6 +88,28 @@ async def continue_tree(
         if not context.continuing_locks[lock]:
             del context.continuing_locks[lock]
     return with_run(verdict, run)
+
+
+def _describe_caller(
+    store: PartitionStore, target: InvocationId, row: Completed, point: FailurePoint
+) -> WaitingCaller:
+    if not point.callees or store.apply_version < ARCHIVED_FAILURES:
+        return WaitingCaller()
+    journal = [entry for _, entry in store.journal.scan(target)]
+    answered_at_ms = {
+        pb.NotificationMessage.FromString(entry.payload).completion_id: entry.appended_at_ms
+        for entry in journal
+        if entry.type == MessageType.CALL_COMPLETION
+    }
+    ends = {
+        call.callee: answered_at_ms[call.result.completion_id]
+        for call in calls_in(journal)
+        if call.result is not None
+    }
+    return WaitingCaller(
+        (format_invocation_id(target), format_invocation_id(origin_of(target, row.spec))),
+        {format_invocation_id(id): ends.get(id, row.completed_at_ms) for id in point.callees},
+    )
 
 
 def _warnings_of(point: FailurePoint) -> Iterator[WarningCode]:

@@ -18,9 +18,10 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.operations.actions import LATEST, check_retry, choose, rerun
 from perdure.admin.api.operations.continuing import continue_tree, find_point
-from perdure.admin.api.operations.retry_decision import Facts, decide
+from perdure.admin.api.operations.retry_decision import EXPIRED_CALLS, Facts, decide
 from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
-from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, with_run
+from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, WaitingCaller, with_run
+from perdure.admin.api.rerun_safety.late_retries import has_expired_calls, was_archived
 from perdure.admin.api.operations.retry_order import has_newer_success
 from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
@@ -125,6 +126,8 @@ async def _retry_callee(context: Context, id: str, options: RetryOptions) -> Ret
     target = parse_invocation(id)
     store = context.gateway.store(partition_key_of(target))
     row = store.invocations.get(target)
+    if row is not None and _is_replacement(id, row, options.caller):
+        return RetryVerdict(id, error="it has expired, and a new call has reused its key")
     if isinstance(row, Completed) and not row.is_success and find_summary(store, target):
         return RetryVerdict(id, error="it is debounced, batched or unique, so it may be shared")
     while isinstance(row, Completed) and not row.is_success and row.rerun_as is not None:
@@ -140,6 +143,14 @@ async def _retry_callee(context: Context, id: str, options: RetryOptions) -> Ret
     if latest in options.resumed_ids and not isinstance(row, Completed):
         return RetryVerdict(id, skip="compensating")
     return await _retry(context, latest, options)
+
+
+def _is_replacement(id: str, row: Invocation, caller: WaitingCaller) -> bool:
+    """Returns whether somebody else created ``row`` after ``caller`` had stopped waiting for it."""
+    if row.spec.created_at_ms <= caller.waited_until_ms.get(id, row.spec.created_at_ms):
+        return False
+    starter = row.spec.source.caller_lineage()
+    return starter is None or format_invocation_id(starter.origin) not in caller.ids
 
 
 def _has_missed_deadline(row: Invocation) -> bool:
@@ -229,9 +240,13 @@ def _judge(
     """Adds the decision about an invocation that is still wanted to its verdict."""
     id, store = verdict.id, context.gateway.store(partition_key_of(target))
     verdict.due = found.due = found.due or sagas
+    starts_over = not options.from_failure
+    is_exclusive = row.spec.target.kind == HandlerKind.EXCLUSIVE
+    may_hide_success = starts_over and is_exclusive and was_archived(row)
     facts = replace(
         _add_survey(facts, context, store, found, options),
-        has_newer_calls=has_newer_success(store, target, row.spec),
+        has_newer_calls=may_hide_success or has_newer_success(store, target, row.spec),
+        has_expired_calls=starts_over and has_expired_calls(store, target, row),
         is_caller_skipped=facts.is_caller_skipped or id in options.orphan_ids,
     )
     decision = decide(facts, options.include)
@@ -242,6 +257,8 @@ def _judge(
     if options.dry_run and verdict.due:
         decision = replace(decision, warnings=(*decision.warnings, "compensates"))
     verdict.skip, verdict.warnings = decision.skip, decision.warnings
+    if decision.skip == "unverified" and facts.has_expired_calls:
+        verdict.refusal = EXPIRED_CALLS
     if (
         decision.skip == "cancelled"
         and id in options.wanted_ids

@@ -83,9 +83,15 @@ CONTINUING_SKIP_REASONS: dict[SkipCode, str] = SKIP_REASONS | {
     "ended before the block began, its work is kept, and `--include saga_succeeded` is safe. If it "
     "is inside the block or one of the block's calls, its work would be repeated",
 }
+# Why an invocation is "unverified" if its facts include ``has_expired_calls``.
+EXPIRED_CALLS = (
+    "its calls may have expired, so starting over could repeat a child workflow or a call with an "
+    "idempotency key: use `--from-failure` to keep their results"
+)
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
-    "newer_calls": "its key has newer successful calls, whose changes the retry may overwrite",
+    "newer_calls": "its key has newer successful calls, or may have had some that have expired. "
+    "The retry may overwrite their changes",
     "restarts_saga": "a saga's block runs again, with new idempotency keys and, except in a "
     "workflow, a new ID. Work that the saga didn't undo is repeated, and signals and approvals "
     "since the block began are lost",
@@ -140,6 +146,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     # The caller that awaited it won't be retried.
     is_caller_skipped: bool = False
     has_newer_calls: bool = False
+    # It would start over, and has made calls that may no longer be deduplicated.
+    has_expired_calls: bool = False
     # The remaining fields also cover the descendants that a retry would repeat.
     has_started_step: bool = False
     may_hide_step: bool = False
@@ -175,7 +183,7 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         # This follows the compensations, because a cancelled invocation needs only those.
         (facts.is_cancelled, "cancelled"),
         (facts.has_succeeded_saga, "saga_succeeded"),
-        (facts.may_hide_step or facts.may_hide_saga, "unverified"),
+        (facts.may_hide_step or facts.may_hide_saga or facts.has_expired_calls, "unverified"),
         (facts.is_caller_skipped, "caller_skipped"),
     )
     for applies, code in rules:

@@ -16,6 +16,17 @@ from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers
 from perdure.core.ids import InvocationId, format_invocation_id
 
 
+class WaitingCaller(msgspec.Struct, frozen=True):
+    """Tells a continuing caller's callees from later invocations that have reused their keys.
+
+    `ids` has the caller's ID and that of its first run. `waited_until_ms` maps each callee to when
+    the caller stopped waiting for it.
+    """
+
+    ids: tuple[str, ...] = ()
+    waited_until_ms: dict[str, int] = {}
+
+
 class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     """How to retry invocations.
 
@@ -25,7 +36,7 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     With `from_failure`, each one continues from its failure. `caller_path` then lists the
     continuing callers that need it, outermost first, and `resumed_ids` the reruns that are only
-    finishing compensations.
+    finishing compensations. `caller` describes the last caller in that path.
     """
 
     deployment: str = LATEST
@@ -39,6 +50,7 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     from_failure: bool = False
     caller_path: tuple[str, ...] = ()
     resumed_ids: tuple[str, ...] = ()
+    caller: WaitingCaller = WaitingCaller()
 
 
 class RetryVerdict(msgspec.Struct, omit_defaults=True):
@@ -46,7 +58,8 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
 
     - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
     - `due` lists the failed compensations that have to be repeated.
-    - `refusal` says why one of them, or a callee, couldn't be started.
+    - `refusal` says why one of them, or a callee, couldn't be started. For `unverified`, it
+      replaces the general reason.
     - `callee_ids` lists the failed calls, at any depth, that continue along with it.
     - `objects` has the lock of each exclusive call among them, and whether it has used state.
     """
@@ -68,6 +81,8 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
         """Returns the general reason for the skip, followed by the refusal if there was one."""
         assert self.skip is not None
         reason = (CONTINUING_SKIP_REASONS if from_failure else SKIP_REASONS)[self.skip]
+        if self.skip == "unverified" and self.refusal:
+            return self.refusal
         if self.skip == "callee_skipped":
             return f"{reason}. The call was skipped because {self.refusal}"
         return f"{reason}. The saga wasn't resumed: {self.refusal}" if self.refusal else reason

@@ -66,6 +66,7 @@ IS_WORKFLOW = parameters.flag("is_workflow", "Whether the callee is a reusable w
 HAS_FIXED_ID = parameters.flag("has_fixed_id", "Whether another call would attach to the callee.")
 IS_AWAITED = parameters.flag("is_awaited", "Whether the caller asked for the result.")
 IS_CLEANUP = parameters.flag("is_cleanup", "Whether the call is part of a cleanup.")
+IS_ARCHIVED = parameters.flag("is_archived", "Whether the callee has been archived.")
 FROM_FAILURE = parameters.flag("from_failure", "Whether the callers continue, or start over.")
 DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
 ROUTES = Routes("invocations")
@@ -108,6 +109,7 @@ class _Query(msgspec.Struct, frozen=True):
     has_fixed_id: bool
     depth: int
     from_failure: bool
+    is_archived: bool
 
 
 @ROUTES.add(
@@ -126,6 +128,7 @@ class _Query(msgspec.Struct, frozen=True):
         IS_AWAITED,
         IS_CLEANUP,
         FROM_FAILURE,
+        IS_ARCHIVED,
     ),
     errors=(400, 503),
 )
@@ -148,6 +151,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
         request.get(HAS_FIXED_ID),
         request.get(DEPTH),
         request.get(FROM_FAILURE),
+        request.get(IS_ARCHIVED),
     )
     return await _examine_caller(context, query)
 
@@ -237,10 +241,13 @@ async def find_repetition(
     handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
     is_workflow = callee.spec.target.kind == HandlerKind.WORKFLOW_RUN
     has_fixed_id = _has_fixed_id(context.gateway.store(partition_key_of(call.id)), call.id, callee)
+    is_archived = isinstance(callee, Completed) and callee.is_archived
     partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
         query = _Query(
-            call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth, from_failure
+            *(call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth),
+            from_failure=from_failure,
+            is_archived=is_archived,
         )
         return await _examine_caller(context, query)
     path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
@@ -255,6 +262,7 @@ async def find_repetition(
         IS_CLEANUP.name: str(call.is_cleanup).lower(),
         DEPTH.name: depth,
         **({FROM_FAILURE.name: "true"} if from_failure else {}),
+        **({IS_ARCHIVED.name: "true"} if is_archived else {}),
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
@@ -289,8 +297,8 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     caller = query.call.caller
     store = context.gateway.store(partition_key_of(caller))
     row = store.invocations.get(caller)
-    if row is None:  # A resumed saga may already have repeated the compensation.
-        return Repetition("never", is_overtaken=query.call.is_cleanup and query.call.is_awaited)
+    if row is None or (query.is_archived and _is_replacement(store, row, query)):
+        return _without_caller(query)
     if query.call.is_cleanup and (found := _as_compensation(context, row, query)) is not None:
         if found != DONE and await _has_started_over(context, row, query):
             return Repetition("never", is_overtaken=True)
@@ -332,6 +340,30 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     # If the caller is itself called again, it starts from its first input and repeats everything.
     combined = NEVER if query.has_fixed_id else combine(repetitions)
     return replace(own if combined == NEVER else combined, is_handled=is_handled)
+
+
+def _without_caller(query: _Query) -> Repetition:
+    """Judges a call whose caller has been deleted."""
+    return Repetition(
+        "never",
+        # A caller that had failed too would have been archived along with its callee.
+        is_handled=query.is_archived and query.call.is_awaited,
+        # A resumed saga may already have repeated the compensation.
+        is_overtaken=query.call.is_cleanup and query.call.is_awaited,
+    )
+
+
+def _is_replacement(store: PartitionStore, row: Invocation, query: _Query) -> bool:
+    """Returns whether ``row`` isn't the caller, but a later invocation with the same key."""
+    spec, run = row.spec, row.spec.run
+    if run is not None and run.continued_lsn:
+        return False  # Nothing shows when it began, and it repeats no call of an earlier run.
+    if query.call.caller_lsn:
+        return ((run.origin_lsn if run else 0) or spec.accepted_lsn) > query.call.caller_lsn
+    if spec.source.kind == SourceKind.RESTART or spec.created_at_ms <= query.called_at_ms:
+        return False
+    # The two times come from different clocks.
+    return _command_number(store, row, query, needs_number=True) is None
 
 
 async def _has_started_over(context: Context, row: Invocation, query: _Query) -> bool:
