@@ -39,10 +39,11 @@ class Header(msgspec.Struct):
 
 
 class EntryDetail(JournalEntry, kw_only=True):
-    """A journal entry with its value."""
+    """A journal entry with its value. For a failure, `metadata` has the error's fields."""
 
     payload: Given[Payload] = UNSET
     headers: Given[list[Header]] = UNSET
+    metadata: Given[dict[str, str]] = UNSET
 
 
 def entry_detail(
@@ -50,7 +51,7 @@ def entry_detail(
 ) -> EntryDetail:
     """Returns a journal entry with up to ``bytes_max`` bytes of its value.
 
-    If ``has_payload`` is false, the headers are omitted and only the value's size is reported.
+    If ``has_payload`` is false, headers and metadata are omitted, and so is the value's content.
     """
     detail = EntryDetail(**msgspec.structs.asdict(entry_json(index, entry)))
     message = decode_entry(entry.type, entry.payload)
@@ -59,6 +60,8 @@ def entry_detail(
         detail.payload = payload_json(value, bytes_max) if has_payload else hidden_payload(value)
     headers = getattr(message, "headers", ()) if has_payload else ()
     detail.headers = [Header(each.key, each.value) for each in headers] or UNSET
+    if has_payload and isinstance(failure := getattr(message, "failure", None), pb.Failure):
+        detail.metadata = {each.key: each.value for each in failure.metadata} or UNSET
     return detail
 
 

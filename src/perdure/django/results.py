@@ -18,7 +18,7 @@ from perdure.django.lookup import restore_task
 from perdure.django.payloads import find_payloads
 from perdure.django.tasks_api import TaskError, TaskResultDoesNotExist, TaskResultStatus, set_fields
 from perdure.sdk.client.sync_client import SyncClient
-from perdure.sdk.errors import TerminalError
+from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.serialization.codecs import codec_for
 
@@ -32,6 +32,8 @@ class Stored(NamedTuple):
 
     details: dict[str, Any]
     input: bytes | None
+    # The result of an archived invocation, which the ingress no longer returns.
+    archived: bytes | Failure | None = None
 
 
 def fetch(admin: SyncClient, id: str) -> Stored | None:
@@ -47,9 +49,8 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
         if (retry := _read_details(admin, details["rerun_as"])) is None:
             break
         details = retry
-    return Stored(
-        details, _get(admin, f"/perdure/invocations/{details['id']}/journal/0?part=value")
-    )
+    input = _get(admin, f"/perdure/invocations/{details['id']}/journal/0?part=value")
+    return Stored(details, input, _read_archived(admin, details) if "is_archived" in details else None)
 
 
 def decode(content: bytes, kind: type[T], payloads: Payloads | None = None) -> T:
@@ -93,7 +94,7 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
     if "started_at" in details:
         set_fields(result, started_at=_as_moment(details["started_at"]))
     if details["status"] == "completed":
-        _add_outcome(result, details, ingress)
+        _add_outcome(result, stored, ingress)
         set_fields(result, finished_at=_as_moment(details["completed_at"]))
     elif details["status"] not in _WAITING and result.started_at is not None:
         last = _as_moment(details.get("last_attempt_at", details["started_at"]))
@@ -107,6 +108,18 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
 def _read_details(admin: SyncClient, id: str) -> dict[str, Any] | None:
     content = _get(admin, f"/perdure/invocations/{quote(str(id), safe='')}?limit=1&joined=true")
     return None if content is None else msgspec.json.decode(content)
+
+
+def _read_archived(admin: SyncClient, details: dict[str, Any]) -> bytes | Failure | None:
+    """Reads a result from the output, which is the last entry of a handler that has returned."""
+    path = f"/perdure/invocations/{details['id']}/journal/{details['journal_length'] - 1}"
+    outcome = details["result"]
+    if outcome["kind"] == "success":
+        return _get(admin, f"{path}?part=value")
+    entry = msgspec.json.decode(_get(admin, path) or b"{}")
+    is_result = entry.get("failure", {}).get("message") == outcome["message"]
+    metadata = entry.get("metadata", {}) if is_result else {}
+    return Failure(outcome["code"], outcome["message"], metadata)
 
 
 def _get(admin: SyncClient, path: str) -> bytes | None:
@@ -134,10 +147,19 @@ def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
     )
 
 
-def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> None:
+def _read_output(stored: Stored, ingress: SyncClient) -> bytes:
+    """Returns the value of a completed invocation, or raises its error."""
+    if isinstance(stored.archived, Failure):
+        raise ingress._client.payloads.decode_error(stored.archived)
+    path = f"/restate/invocation/{stored.details['id']}/output"
+    return stored.archived or ingress.request("GET", path, b"", {})
+
+
+def _add_outcome(result: Any, stored: Stored, ingress: SyncClient) -> None:
+    details = stored.details
     last: Outcome | TaskFailed
     try:
-        output = ingress.request("GET", f"/restate/invocation/{details['id']}/output", b"", {})
+        output = _read_output(stored, ingress)
     except TaskFailed as error:
         last = error
         result.errors.append(

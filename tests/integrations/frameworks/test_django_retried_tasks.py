@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from django.conf import settings
 from django.test import override_settings
+from msgspec.structs import replace
 from tests.integrations.frameworks import django_app as tasks
 from tests.integrations.frameworks.task_results import finish
 
@@ -13,6 +14,7 @@ from perdure import SyncClient
 from perdure.django.handlers import app
 from perdure.django.tasks_api import TaskResultDoesNotExist
 from perdure.embed.engine import Embedded
+from perdure.node.config.model import RetentionConfig
 
 pytestmark = pytest.mark.slow
 
@@ -28,6 +30,15 @@ def client() -> Iterator[SyncClient]:
         backend = {**settings.TASKS["default"], "OPTIONS": options}
         with override_settings(TASKS={"default": backend}):
             yield client
+
+
+@pytest.fixture
+def _archive_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+    retention = RetentionConfig(journal_ms=0, idempotency_ms=0, failures_ms=3_600_000)
+    configure = Embedded._configure
+    monkeypatch.setattr(
+        Embedded, "_configure", lambda *args: replace(configure(*args), retention=retention)
+    )
 
 
 def fail_export() -> Any:
@@ -59,6 +70,16 @@ def test_result_follows_the_retry_of_a_retry(client: SyncClient, from_failure: b
     result = retry(client, failed, from_failure)
     assert [each.exception_class for each in result.errors] == [KeyError]
     assert retry(client, failed, not from_failure).return_value == "May.csv"
+
+
+@either_retry
+def test_archived_task_has_its_result(
+    _archive_immediately: None, client: SyncClient, from_failure: bool
+) -> None:
+    failed = fail_export()
+    [error] = failed.errors
+    assert error.exception_class is OSError and "the disk is full" in error.traceback
+    assert retry(client, failed, from_failure).return_value == "May.csv"
 
 
 def test_task_is_unfinished_while_its_retry_runs(client: SyncClient) -> None:
