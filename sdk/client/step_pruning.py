@@ -2,7 +2,7 @@
 
 The table deduplicates steps that use the ``once`` option. Even an old row may still be needed,
 because an invocation can stay paused indefinitely. A row is therefore deleted only after the server
-confirms that the invocation has finished.
+confirms that the invocation has succeeded or is gone. A failed one can still continue.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine
@@ -56,8 +56,9 @@ def prune_step_table(
 
         prune_step_table(sessions, older_than=timedelta(days=7))
 
-    Each row is checked with the server, and the rows of unfinished invocations are retained. So
-    are the rows of other installations. A restored cluster counts as the same installation.
+    Each row is checked with the server, and is retained if its invocation is unfinished, or has
+    failed and can still continue. So are the rows of other installations. A restored cluster counts
+    as the same installation.
 
     Args:
         connect: The function that you pass to your steps as ``once``. If it is asynchronous, await
@@ -90,15 +91,15 @@ def prune_step_table(
 async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
     """Deletes old rows from the step table, and returns how many were deleted.
 
-    A row is deleted if it is at least ``seconds`` old and its invocation has finished. The work is
-    split into short transactions, so that steps are never blocked for long.
+    A row is deleted if it is at least ``seconds`` old and its invocation can't run again. The
+    work is split into short transactions, so that steps are never blocked for long.
     """
     deleted = kept = 0
     while rows := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
         installation = await _identify_server(admin)
         ids = [id for id, name in rows if parse_name(name)[0] in ("", installation)]
-        unfinished = await _find_unfinished(admin, {_invocation_of(id) for id in ids})
-        unused = [id for id in ids if _invocation_of(id) not in unfinished]
+        needed = await _find_needed(admin, {_invocation_of(id) for id in ids})
+        unused = [id for id in ids if _invocation_of(id) not in needed]
         count = await opener.use(partial(_delete, ids=unused)) if unused else 0
         deleted, kept = deleted + count, kept + len(rows) - count
     return deleted
@@ -140,17 +141,23 @@ async def _identify_server(admin: Client | SyncClient) -> str:
     return str(caller.get("installation", ""))
 
 
-async def _find_unfinished(admin: Client | SyncClient, ids: set[str]) -> set[str]:
-    """Asks the server which of the given invocations are unfinished, and returns their IDs.
+async def _find_needed(admin: Client | SyncClient, ids: set[str]) -> set[str]:
+    """Asks the server which of the given invocations may still run, and returns their IDs.
 
-    Purged invocations count as finished.
+    A failed invocation can continue for as long as it has its journal, even once it is archived.
     """
     body = msgspec.json.encode({"ids": [*ids]})
     response = await resolve(admin.request("POST", "/perdure/invocations/lookup", body, _JSON))
     found = msgspec.json.decode(response)
     if found.get("missing"):
         raise Unreachable(f"pruning stopped, because partitions {found['missing']} have no leader")
-    return {each["id"] for each in found["invocations"] if each["status"] != "completed"}
+    return {each["id"] for each in found["invocations"] if _may_run(each)}
+
+
+def _may_run(invocation: dict[str, Any]) -> bool:
+    if invocation["status"] != "completed":
+        return True
+    return invocation["result"]["kind"] == "failure" and invocation.get("journal_length", 0) > 0
 
 
 def _invocation_of(id: str) -> str:

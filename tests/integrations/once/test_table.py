@@ -23,6 +23,7 @@ from perdure import (
     Embedded,
     Service,
     SyncClient,
+    TerminalError,
     Unreachable,
     create_step_table,
     prune_step_table,
@@ -113,6 +114,8 @@ def running_shop(server: Server, connect: Any) -> Iterator[tuple[Embedded, str]]
     @shop.handler
     async def buy(seconds: int) -> None:
         await book()
+        if seconds < 0:
+            raise TerminalError("out of stock")
         await asyncio.sleep(seconds)
 
     node = Embedded(None, shop, admin="127.0.0.1:0")
@@ -138,6 +141,23 @@ def test_pruning_keeps_rows_of_unfinished_invocations(server: Server, engine: An
             assert prune(partial(transaction.atomic, "shop")) == len(numbers) + 1
     kept = [id.partition("/")[0] for (id,) in server.query("select id from perdure_steps")]
     assert kept == [waiting] * (len(numbers) + 1)
+
+
+@pytest.mark.parametrize("server", ["sqlite"], indirect=True)
+def test_pruning_keeps_rows_of_a_failure_that_can_continue(server: Server, engine: Any) -> None:
+    create_step_table(engine.begin)
+    with running_shop(server, engine.begin) as (node, _), SyncClient(node.admin_url) as admin:
+        prune = partial(prune_step_table, engine.begin, older_than=0, admin_url=node.admin_url)
+        with pytest.raises(TerminalError, match="out of stock"):
+            admin.request(
+                "POST", "/perdure/call/Shop/buy", b"-1", {"content-type": "application/json"}
+            )
+        assert prune() == 1
+        [failed] = json.loads(admin.request("GET", "/perdure/invocations?result=failed", b"", {}))[
+            "invocations"
+        ]
+        admin.request("PATCH", f"/invocations/{failed['id']}/purge-journal", b"", {})
+        assert prune() == 1
 
 
 def test_pruning_keeps_rows_of_other_installations(server: Server, engine: Any) -> None:
