@@ -61,7 +61,7 @@ class FailureLog:
             log.warning(
                 "invocation.archive.full",
                 handler=handler,
-                reason="the handler's failures have exceeded today's allowance: "
+                advice="its failures have exceeded today's allowance: "
                 "set retention.failures to keep them all",
             )
 

@@ -45,6 +45,7 @@ _AT_LATEST_VERSION = (
 # These tests choose their own apply versions.
 _AS_WRITTEN = (
     "test_accepted_arguments.py",
+    "test_archive.py",
     "test_attach.py",
     "test_changed_arguments.py",
     "test_child_blocks.py",

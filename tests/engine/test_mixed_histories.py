@@ -71,6 +71,7 @@ from perdure.engine.erasure import object_selector
 from perdure.engine.invocations.completions import is_adopted
 from perdure.engine.invocations.kept_entries import completion_ids
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL, input_entry
+from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
@@ -87,10 +88,12 @@ from perdure.engine.tables.invocations import (
     Started,
     filed_service,
     object_of,
+    unless_archived,
 )
 from perdure.engine.tables.journal import AttemptFailure, CallInfo, completion_suffix
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import innermost_pools
 from perdure.engine.tables.ruleset import Rule, hook_key, rule_key
 from perdure.engine.tables.schedules import Definition, Overlap, RunCause, Times, schedule_key
@@ -116,6 +119,8 @@ _GATHERS = (
     CoalescingOptions(b"batch", 0, 600, 3),
     *(CoalescingOptions(b"unique", 0, 0, 0, on_conflict=mode) for mode in (1, 1, 2)),
 )
+# Mostly long enough to outlast the retention, as the operator's setting or as the default.
+_FAILURE_RETENTIONS_MS = (0, 1000, 20_000, -20_000)
 _AWAITED = (T.CALL_COMMAND, T.ATTACH_INVOCATION_COMMAND, T.SLEEP_COMMAND)
 
 
@@ -125,6 +130,17 @@ def _needs_upgrade(effect: Effect) -> bool:
             call.labels or call.deadline_ms or (call.coalescing and call.coalescing.on_conflict)
         )
     return isinstance(effect, SetLabels | HoldBack)
+
+
+def _check_archive(store: PartitionStore) -> None:
+    """Checks that no workflow key leads to an archived invocation, and no other has moved rows."""
+    for id, row in store.invocations.scan(b"", _ALL):
+        if unless_archived(row) is not None:
+            assert store.archived_state.is_empty(id)
+            assert store.archived_promises.is_empty(id)
+        elif row.spec.target.kind == HandlerKind.WORKFLOW_RUN:
+            assert resolve_key(store, InvocationId(id)) is None
+            assert store.state.is_empty(object_of(row.spec))
 
 
 class History:
@@ -158,6 +174,7 @@ class History:
         holders = {}
         for partition in harness.partitions:
             check_indexes(partition.store)
+            _check_archive(partition.store)
             for key, holder in partition.store.unique.scan(b"", _ALL):
                 holders |= dict.fromkeys(filter(None, (holder.invocation, holder.successor)), key)
         assert holders == {id: row.spec.unique for id, row in running.items() if row.spec.unique}
@@ -182,7 +199,7 @@ class History:
                 service = filed_service(target.service, FlowControl(scope))
                 self._propose(key_partition_key(scope or key), EraseState(service, key))
         left = {TableId(key[0]) for each in harness.partitions for key in each.tables()}
-        assert left <= {TableId.META, TableId.BOOK, TableId.SEQUENCES}
+        assert left <= {TableId.META, TableId.BOOK, TableId.SEQUENCES, TableId.STATISTICS}
 
     def _missing_results(self, id: InvocationId) -> Iterator[int]:
         known = self.harness.partition_for(id).store.notifications
@@ -221,6 +238,9 @@ class History:
 
     def _choose(self, *kinds: type[Invocation]) -> tuple[InvocationId, Invocation] | None:
         found = [each for each in self.rows().items() if not kinds or isinstance(each[1], kinds)]
+        archived = [each for each in found if unless_archived(each[1]) is None]
+        if archived and self.dice.random() < 0.3:  # They would otherwise be chosen too rarely.
+            return self.dice.choice(archived)
         return self.dice.choice(found) if found else None
 
     def _call(self, *, may_gather: bool = True) -> Invoke:
@@ -250,12 +270,13 @@ class History:
             None,
             dice.choice((0, 0, 0, now_ms + 300)) if may_wait else 0,
             None,
-            *dice.choice(((0, 0), (2000, 500), (5000, 5000), (5000, 5000))),
+            *dice.choice(((0, 0), (300, 300), (2000, 500), (5000, 5000), (5000, 5000))),
             input_entry([], b"1"),
             FlowControl(scope, pools=pools) if scope or pools else None,
             gather,
             dice.choice(((), (("customer", "a"),), (("customer", "b"), ("stage", "new")))),
             dice.choice((0, 0, now_ms + dice.randrange(1500))),
+            failure_retention_ms=dice.choice(_FAILURE_RETENTIONS_MS),
         )
 
     def _submit(self) -> None:
@@ -306,6 +327,7 @@ class History:
             retention = call.completion_retention_ms, call.journal_retention_ms
             options = call.coalescing, call.flow, call.labels, call.deadline_ms
             info = CallInfo(call.id, call.target.kind, call.target.key, *retention, None, *options)
+            info = replace(info, failure_retention_ms=call.failure_retention_ms)
             return replace(made, call=info)
         callees = [
             pb.NotificationMessage.FromString(entry.payload).invocation_id
@@ -355,9 +377,11 @@ class History:
         scope, pools = row.spec.flow.scope if row.spec.flow else "", dice.choice(((), ("@p/x",)))
         flow = FlowControl(scope, pools=pools) if scope or pools else None
         shared = {"keeps_awakeables": True, "options": CurrentOptions(flow, row.spec.labels)}
-        rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, 5000, 5000, **shared)
+        shared["failure_retention_ms"] = dice.choice(_FAILURE_RETENTIONS_MS)
+        retention = dice.choice(((0, 0), (300, 300), (5000, 5000), (5000, 5000)))
+        rerun = Rerun(id, row.spec.accepted_lsn, fresh, cut, PIN, *retention, **shared)
         rerun = replace(rerun, interrupts=kinds is Started)
-        restart = Restart(id, fresh, cut - 1, None, 5000, 5000, **shared)
+        restart = Restart(id, fresh, cut - 1, None, *retention, **shared)
         in_place, store = rerun, self.harness.partition_for(id).store
         if kinds is Completed and store.apply_version >= KEPT_IDENTITY:
             is_called = row.spec.sink is not None

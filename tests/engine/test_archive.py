@@ -1,0 +1,386 @@
+"""A failure that has expired stays for operators, and is gone for callers and handlers."""
+
+import pytest
+from msgspec.structs import replace
+from tests.engine import entries as e
+from tests.engine.engine_harness import PIN, EngineHarness, upgraded
+from tests.engine.entries import DAY_MS
+from tests.engine.hook_calls import calls, hook
+from tests.engine.lifecycle_steps import continuation
+
+from perdure.core.hashing import workflow_invocation_id
+from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of
+from perdure.core.limits import ARCHIVE_BYTES_PER_DAY_MAX
+from perdure.engine.commands.actions import Accepted, ArchiveFull, OperatorResult, Outcome
+from perdure.engine.commands.apply_version import APPLY_VERSION, ARCHIVED_FAILURES, VERSIONS
+from perdure.engine.commands.commands import (
+    AdoptRules,
+    Cancel,
+    ClaimKey,
+    Command,
+    Invoke,
+    Kill,
+    Purge,
+    RaiseApplyVersion,
+    RequestResult,
+    Rerun,
+    Restart,
+    SignalOnce,
+    decode_command,
+)
+from perdure.engine.commands.effects import Append
+from perdure.engine.commands.erasure_commands import Erase
+from perdure.engine.commands.stored_commands import encode_stored_command
+from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.invocations.workflow_uses import resolve_key
+from perdure.engine.objects import get_state, peek_promise
+from perdure.engine.tables.coalescing import CoalescingOptions
+from perdure.engine.tables.invocations import (
+    CallerSink,
+    Completed,
+    Source,
+    SourceKind,
+    Success,
+    Target,
+    archived_until_ms,
+)
+from perdure.engine.tables.keys import object_group
+from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.ruleset import hook_key
+from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.unique import OnConflict
+from perdure.engine.tables.workflow_uses import ReusableKind
+from perdure.node.ingress.awakeables import make_signal
+from perdure.node.partition.gateway import find_invocation
+from perdure.proto.frames import MessageType as T
+
+WEEK_MS = 7 * DAY_MS
+ONCE = e.workflow("k")
+REUSED = replace(ONCE, kind=ReusableKind.START.value)
+KEY_ID = workflow_invocation_id(ONCE.service, "k")
+GROUP = object_group(ONCE.service, "k")
+LABELS = (("customer", "a"),)
+
+
+def propose(harness: EngineHarness, command: Command) -> Outcome:
+    outcome = harness.propose(command, harness.partitions[0])
+    harness.deliver_messages()
+    return outcome
+
+
+def make_call(harness: EngineHarness, target: Target = e.SERVICE, **fields) -> Invoke:
+    id = KEY_ID if target == ONCE else harness.new_id()
+    if target == REUSED:
+        id = make_invocation_id(partition_key_of(KEY_ID), harness.serial)
+    source, entry = Source(SourceKind.INGRESS), input_entry([], b"")
+    call = Invoke(id, target, source, None, 0, None, DAY_MS, DAY_MS, entry)
+    return replace(call, **{"failure_retention_ms": WEEK_MS, **fields})
+
+
+def start(harness: EngineHarness, target: Target = e.SERVICE, **fields) -> InvocationId:
+    call = make_call(harness, target, **fields)
+    assert isinstance(propose(harness, call), Accepted)
+    return call.id
+
+
+def fail(harness: EngineHarness, id: InvocationId, *effects: Append) -> InvocationId:
+    harness.end(id, *effects, e.output_failure(500, "no"))
+    return id
+
+
+def archive(harness: EngineHarness, target: Target = e.SERVICE, **fields) -> InvocationId:
+    """Returns an archived failure. If it is a workflow, it has state and a resolved promise."""
+    effects = (e.set_state(b"s", b"old"), e.resolve_promise(1, "p", b"old"))
+    id = fail(harness, start(harness, target, **fields), *(effects if target.key else ()))
+    harness.advance(DAY_MS)
+    assert is_archived(harness, id)
+    return id
+
+
+def is_archived(harness: EngineHarness, id: InvocationId) -> bool:
+    row = harness.row(id)
+    return isinstance(row, Completed) and row.is_archived
+
+
+def rerun(harness: EngineHarness, id: InvocationId, cut: int = 0, **fields) -> Outcome:
+    """Reruns an invocation under its own ID, by default from just before its output."""
+    row = harness.row(id)
+    cut = cut or row.progress.journal_length - 1
+    command = Rerun(id, row.spec.accepted_lsn, id, cut, PIN, DAY_MS, DAY_MS)
+    return propose(harness, replace(command, failure_retention_ms=WEEK_MS, **fields))
+
+
+def call_with_archive(harness: EngineHarness) -> tuple[InvocationId, InvocationId]:
+    """Returns a caller and its running callee."""
+    caller, callee = start(harness), harness.new_id()
+    call = e.call(2, callee, e.OTHER)
+    harness.effects(caller, replace(call, call=replace(call.call, failure_retention_ms=WEEK_MS)))
+    return caller, callee
+
+
+def in_shared_handler(harness: EngineHarness, command: Append) -> InvocationId:
+    harness.effects(id := harness.invoke(e.workflow_shared("k")), command)
+    return id
+
+
+def workflow_data(harness: EngineHarness) -> tuple[bytes | None, bytes | None]:
+    """Returns the state and the promise that the workflow's handlers see."""
+    store = harness.partitions[0].store
+    result = peek_promise(store, GROUP, "p")
+    return get_state(store, GROUP, b"s"), result and result.value
+
+
+def check_nothing_remains(harness: EngineHarness) -> None:
+    harness.advance(WEEK_MS)
+    harness.advance(WEEK_MS)
+    left = {TableId(key[0]) for key in harness.partitions[0].tables()}
+    assert left <= {TableId.META, TableId.SEQUENCES, TableId.STATISTICS}
+    harness.check()
+
+
+# --- What is archived -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("target", [e.SERVICE, ONCE, REUSED])
+@pytest.mark.parametrize("period_ms", [WEEK_MS, -WEEK_MS])
+def test_failure_stays_until_a_week_after_its_end(target, period_ms) -> None:
+    harness = upgraded()
+    ended_ms, id = harness.now_ms, archive(harness, target, failure_retention_ms=period_ms)
+    assert archived_until_ms(harness.row(id)) == ended_ms + WEEK_MS
+    harness.advance(6 * DAY_MS - 1)
+    assert (harness.result(id).message, harness.journal(id)[0]) == ("no", "Input")
+    harness.advance(1)
+    assert harness.row(id) is None
+    check_nothing_remains(harness)
+
+
+def test_only_failures_and_missed_deadlines_are_archived() -> None:
+    harness = upgraded()
+    succeeded, cancelled, killed, looped = (start(harness) for _ in range(4))
+    late = start(harness, execute_at_ms=harness.now_ms + 20, deadline_ms=harness.now_ms + 10)
+    unset = fail(harness, start(harness, failure_retention_ms=0))
+    short = fail(harness, start(harness, failure_retention_ms=1000))
+    harness.end(looped, continuation())
+    for id in (succeeded, looped):
+        harness.end(id, e.output())
+    harness.operate(Cancel, cancelled)
+    harness.end(cancelled, e.output_failure(409, "cancelled"))
+    harness.operate(Kill, killed)
+    harness.advance(10)
+    harness.advance(1000)
+    assert harness.journal(short)  # A shorter period doesn't shorten the retention.
+    harness.advance(DAY_MS)
+    assert not any(map(harness.row, (succeeded, cancelled, killed, looped, unset, short)))
+    assert is_archived(harness, late)
+
+
+@pytest.mark.parametrize("kind", ["continued", "rerun", "restarted"])
+def test_successful_rerun_is_archived(kind) -> None:
+    harness = upgraded()
+    id = archive(harness)
+    new_id = id if kind == "continued" else harness.new_id()
+    if kind == "restarted":
+        propose(harness, Restart(id, new_id, 0, None, DAY_MS, DAY_MS, failure_retention_ms=WEEK_MS))
+    else:
+        rerun(harness, id, new_id=new_id, continues=kind == "continued")
+    harness.end(new_id, continuation())
+    harness.end(new_id, e.output())
+    harness.advance(DAY_MS)
+    assert is_archived(harness, new_id)
+    check_nothing_remains(harness)
+
+
+@pytest.mark.parametrize("retention", [(0, 0), (DAY_MS, 0), (DAY_MS, 1000), (2 * WEEK_MS, 1000)])
+def test_journal_is_kept_despite_a_shorter_retention(retention) -> None:
+    harness = upgraded()
+    fields = {"completion_retention_ms": retention[0], "journal_retention_ms": retention[1]}
+    id, success = fail(harness, start(harness, **fields)), start(harness, **fields)
+    harness.end(success, e.output())
+    assert is_archived(harness, id) == (not retention[0])
+    harness.advance(WEEK_MS - 1)
+    assert (harness.journal(id), harness.journal(success)) == (["Input", "Output"], [])
+    harness.advance(1)
+    assert harness.journal(id) == []
+    check_nothing_remains(harness)
+
+
+@pytest.mark.slow
+def test_allowance_limits_only_the_default_and_is_reported_once_a_day() -> None:
+    harness = upgraded()
+    large = input_entry([], bytes(ARCHIVE_BYTES_PER_DAY_MAX * 2 // 5))
+    for _ in range(2):
+        default = {"input": large, "failure_retention_ms": -WEEK_MS}
+        ids = [fail(harness, start(harness, **default)) for _ in range(4)]
+        others = [start(harness, e.OTHER, **default), start(harness, input=large)]
+        for id in others:
+            fail(harness, id)
+        harness.advance(DAY_MS)
+        assert sorted(map(harness.status, ids)) == ["completed", "completed", "free", "free"]
+        assert all(is_archived(harness, id) for id in others)
+        reports = [each for each in harness.take_actions() if isinstance(each, ArchiveFull)]
+        assert reports == [ArchiveFull(e.SERVICE.handler_name(), harness.now_ms // DAY_MS)]
+
+
+@pytest.mark.parametrize("version", [ARCHIVED_FAILURES - 1, ARCHIVED_FAILURES])
+def test_calls_from_before_the_upgrade_are_never_archived(version) -> None:
+    harness, is_supported = upgraded(version=version), version >= ARCHIVED_FAILURES
+    rule = hook("failed", handlers=(e.OTHER.handler_name(),), failure_retention_ms=WEEK_MS)
+    propose(harness, AdoptRules(1, ((hook_key("failures"), rule),), ()))
+    caller, callee = call_with_archive(harness)
+    assert bool(harness.entries(caller)[1][1].call.failure_retention_ms) == is_supported
+    stored = decode_command(encode_stored_command(make_call(harness), version))
+    assert bool(stored.failure_retention_ms) == is_supported
+    rerun(harness, fail(harness, start(harness)), new_id=(repeated := harness.new_id()))
+    propose(harness, RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]))
+    ids = [fail(harness, id) for id in (callee, caller, repeated)]
+    ids.append(fail(harness, calls(harness)[0]))
+    harness.advance(DAY_MS)
+    assert [is_archived(harness, id) for id in ids] == [is_supported] * 4
+
+
+# --- What programs see ----------------------------------------------------------------------------
+
+
+def test_archived_failure_is_unknown() -> None:
+    harness = upgraded()
+    id, reader = archive(harness), harness.invoke()
+    assert find_invocation(harness.partitions[0].store, id) is None
+    assert propose(harness, ClaimKey(harness.new_id(), reader, id, is_lookup=True)) is None
+    for command in (Cancel(id), Kill(id), SignalOnce(make_signal(id, "paid", True, b""), b"key")):
+        assert propose(harness, command) is OperatorResult.NOT_FOUND
+    for command in (e.attach(1, id), e.get_output(2, id)):
+        harness.effects(reader, command)
+        assert harness.last(reader).startswith("failure 404")
+    assert is_archived(harness, id)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        None,
+        CoalescingOptions(b"unique", 0, 0, 0, on_conflict=OnConflict.JOIN, repeatable_ms=DAY_MS),
+        CoalescingOptions(b"debounce", 0, 0, 0, repeatable_ms=DAY_MS),
+    ],
+)
+def test_call_with_the_same_key_replaces_it(options) -> None:
+    harness = upgraded()
+    call = make_call(harness, idempotency_key="nightly", coalescing=options)
+    for _ in range(2):
+        assert isinstance(propose(harness, call), Accepted)
+        harness.advance(1)
+        assert (harness.status(call.id), harness.journal(call.id)) == ("invoked", ["Input"])
+        fail(harness, call.id)
+        harness.advance(DAY_MS)
+    harness.advance(5 * DAY_MS)  # The first failure's timer must not delete the second.
+    assert is_archived(harness, call.id)
+    check_nothing_remains(harness)
+
+
+def test_call_that_had_joined_it_starts_afresh() -> None:
+    harness = upgraded()
+    options = CoalescingOptions(b"u", 0, 0, 0, on_conflict=OnConflict.JOIN, repeatable_ms=DAY_MS)
+    first, second = start(harness, coalescing=options), make_call(harness, coalescing=options)
+    assert propose(harness, second) == Accepted(0, first)
+    harness.advance(1000)
+    fail(harness, first)
+    harness.advance(DAY_MS)
+    assert propose(harness, second) == Accepted(0, second.id)
+    assert is_archived(harness, first)
+
+
+@pytest.mark.parametrize("target", [ONCE, REUSED])
+def test_workflow_key_looks_unused(target) -> None:
+    harness = upgraded()
+    archive(harness, target)
+    assert workflow_data(harness) == (None, None)
+    assert resolve_key(harness.partitions[0].store, KEY_ID) is None
+    query = make_call(harness, replace(e.workflow_shared("k"), kind=ReusableKind.QUERY.value))
+    assert propose(harness, query) is OperatorResult.NOT_FOUND
+
+
+@pytest.mark.parametrize("first", [ONCE, REUSED])
+def test_promise_waits_for_the_next_start(first) -> None:
+    harness = upgraded()
+    archive(harness, first)
+    in_shared_handler(harness, e.resolve_promise(1, "p", b"new"))
+    harness.effects(id := start(harness, ONCE), e.get_promise(1, "p"), e.set_state(b"s", b"new"))
+    assert workflow_data(harness) == (b"new", b"new")
+    harness.advance(WEEK_MS)
+    assert (harness.status(id), workflow_data(harness)) == ("invoked", (b"new", b"new"))
+
+
+@pytest.mark.parametrize(("first", "second"), [(ONCE, REUSED), (REUSED, ONCE), (REUSED, REUSED)])
+def test_newer_workflow_supersedes_it_even_after_expiring(first, second) -> None:
+    harness = upgraded()
+    id = archive(harness, first)
+    harness.end(start(harness, second), e.output())
+    for _ in range(2):
+        assert rerun(harness, id) is OperatorResult.SUPERSEDED
+        harness.advance(DAY_MS)
+    check_nothing_remains(harness)
+
+
+def test_after_data_loss_only_its_own_call_gets_its_result() -> None:
+    harness = upgraded()
+    _, callee = call_with_archive(harness)
+    own, other = harness.row(callee).spec.sink, harness.invoke()
+    fail(harness, callee)
+    harness.advance(DAY_MS)
+    call = make_call(harness, e.OTHER, id=callee)
+    propose(harness, RequestResult(callee, own, wait=True, call=call))
+    assert is_archived(harness, callee)
+    sink = CallerSink(other, harness.row(other).spec.accepted_lsn, 2, T.CALL_COMPLETION)
+    propose(harness, RequestResult(callee, sink, wait=True, call=replace(call, sink=sink)))
+    assert harness.status(callee) == "invoked"
+
+
+# --- What operators can do ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("target", [ONCE, REUSED])
+def test_continued_workflow_gets_its_key_back(target) -> None:
+    harness = upgraded()
+    id = archive(harness, target)
+    waiting = in_shared_handler(harness, e.get_promise(1, "p"))
+    in_shared_handler(harness, e.resolve_promise(1, "q", b"new"))
+    assert rerun(harness, id, continues=True) == Accepted(0)
+    store = harness.partitions[0].store
+    assert (workflow_data(harness), resolve_key(store, KEY_ID)) == ((b"old", b"old"), id)
+    assert peek_promise(store, GROUP, "q") == Success(b"new")
+    assert "old" in harness.last(waiting)
+    assert store.archived_state.is_empty(id)
+    assert store.archived_promises.is_empty(id)
+    harness.check()
+
+
+@pytest.mark.parametrize(("cut", "expected"), [(0, (b"old", b"old")), (1, (None, b"new"))])
+def test_archived_result_wins_unless_the_rerun_discards_it(cut, expected) -> None:
+    harness = upgraded()
+    id = archive(harness, ONCE)
+    in_shared_handler(harness, e.resolve_promise(1, "p", b"new"))
+    rerun(harness, id, cut)
+    assert workflow_data(harness) == expected
+
+
+def test_continued_caller_gets_the_result_of_an_archived_rerun() -> None:
+    harness = upgraded()
+    caller, callee = call_with_archive(harness)
+    fail(harness, callee)
+    fail(harness, caller)
+    rerun(harness, callee, continues=True)
+    harness.end(callee, e.output(b"fixed"))
+    harness.advance(DAY_MS)
+    assert is_archived(harness, callee)
+    rerun(harness, caller, 3, continues=True)
+    assert "fixed" in harness.last(caller)
+
+
+@pytest.mark.parametrize("is_erased", [False, True])
+def test_purge_keeps_newer_promises_and_erasure_does_not(is_erased) -> None:
+    harness = upgraded()
+    id = archive(harness, ONCE, labels=LABELS)
+    harness.end(in_shared_handler(harness, e.resolve_promise(1, "p", b"new")), e.output())
+    propose(harness, Erase(id, label_prefix(*LABELS[0]), "customer") if is_erased else Purge(id))
+    assert (harness.row(id), workflow_data(harness)[1]) == (None, None if is_erased else b"new")
+    left = {TableId(key[0]) for key in harness.partitions[0].tables()}
+    assert not left & {TableId.ARCHIVED_STATE, TableId.ARCHIVED_PROMISES}
