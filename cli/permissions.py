@@ -126,6 +126,7 @@ PERMISSIONS = {
     "services list": "`look`",
     "services pause": "`act`",
     "services resume": "`act`",
+    "services stats": "`look`",
     "snapshots create": "`look` and `run`",
     "snapshots pin": "`run`",
     "snapshots unpin": "`own`",

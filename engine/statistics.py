@@ -50,7 +50,7 @@ def count(context: ApplyContext, target: Target, has_failed: bool, duration_ms: 
     counts[hour] += 1
     if has_failed:
         counts[FAILED + hour] += 1
-    counts[DURATION_MS + hour] += duration_ms
+    counts[DURATION_MS] += duration_ms
     counts[HISTOGRAM + duration_class(duration_ms)] += 1
     totals = DailyTotals(row.names, tuple(counts), row.archived_bytes, row.has_refused)
     context.store.daily_totals.put(key, totals)

@@ -22,11 +22,12 @@ DAY_MS = HOURS_PER_DAY * HOUR_MS
 DURATION_CLASSES = 56
 """The number of buckets in a histogram of durations. The last one starts at about two days."""
 
-# The sections of ``DailyTotals.counts``. The first three have a number for each hour.
+# The sections of ``DailyTotals.counts``. The first two have a number for each hour. Durations
+# by hour would make the table half as large again.
 ENDED = 0
 FAILED = ENDED + HOURS_PER_DAY
 DURATION_MS = FAILED + HOURS_PER_DAY
-HISTOGRAM = DURATION_MS + HOURS_PER_DAY
+HISTOGRAM = DURATION_MS + 1
 NO_COUNTS = (0,) * (HISTOGRAM + DURATION_CLASSES)
 
 STATISTICS_SINCE = b"counted"

@@ -385,6 +385,26 @@ def test_list_filters_by_outcome(shop: Shop) -> None:
     assert shop.type(*words, "failed", "--status", "paused").code == exit_codes.USAGE
 
 
+def test_list_filters_by_time(shop: Shop) -> None:
+    id = shop.send("/Greeter/refuse")
+    shop.wait_status(id, "completed")
+    words = ("invocations", "list", "--json", "--since")
+    for status in ((), ("--status", "failed")):
+        assert id in [row["id"] for row in shop.type(*words, "1d", *status).json["invocations"]]
+        shop.wait(lambda status=status: shop.type(*words, "0s", *status).json["invocations"], [])
+    assert shop.type(*words, "yesterday").code == exit_codes.USAGE
+
+
+def test_statistics_of_a_service(shop: Shop) -> None:
+    shop.wait_status(shop.send("/Greeter/refuse"), "completed")
+    words = ("services", "stats", "Greeter", "--since", "30d")
+    handlers = {row["handler"]: row for row in shop.type(*words, "--json").json["handlers"]}
+    assert handlers["refuse"]["ended"] == handlers["refuse"]["failed"] >= 1
+    rows = [line.split() for line in shop.type(*words).out.splitlines()]
+    assert next(row for row in rows if row[0] == "Greeter/refuse")[3] == "100%"
+    assert shop.type("services", "stats", "Greter").code != 0
+
+
 def test_watch_prints_changes_until_end(shop: Shop) -> None:
     words = ("--json", "--interval", "0.05")
     selling = shop.send("/Greeter/sell", "watched")

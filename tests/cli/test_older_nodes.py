@@ -32,3 +32,10 @@ def test_node_that_cannot_continue_is_not_asked_to_start_over(
     assert done.code == exit_codes.FAILED
     assert "--from-failure requires a node of perdure 0.11" in done.err
     assert admin.requests == [("GET", "/version")]
+
+
+def test_statistics_need_a_newer_node(terminal: Terminal, admin: FakeAdminServer) -> None:
+    admin.documents["GET", "/version"] = (200, {"server": "perdure", "server_version": "0.11.0"})
+    done = terminal.type("services", "stats", "--admin-url", admin.url)
+    assert done.code == exit_codes.FAILED
+    assert "requires a node of perdure 0.12" in done.err

@@ -71,7 +71,7 @@ def test_awakeable_of_a_kept_step_reaches_the_rerun(when: str) -> None:
     assert (harness.journal(again)[3:], harness.last(again)) == (["Signal(#17)"], "value yes")
     harness.end(again, e.output())
     harness.advance(e.DAY_MS)
-    assert tables(harness) <= {TableId.META, TableId.SEQUENCES}
+    assert tables(harness) <= {TableId.META, TableId.SEQUENCES, TableId.STATISTICS}
 
 
 def test_awakeable_reaches_the_rerun_of_a_rerun_once() -> None:

@@ -40,7 +40,7 @@ def check_nothing_is_left(harness: EngineHarness) -> None:
     for _ in range(3):
         harness.advance(e.DAY_MS)
     tables = {TableId(key[0]) for each in harness.partitions for key in each.tables()}
-    assert tables <= {TableId.META, TableId.BOOK, TableId.SEQUENCES}
+    assert tables <= {TableId.META, TableId.BOOK, TableId.SEQUENCES, TableId.STATISTICS}
     harness.check()
 
 

@@ -52,6 +52,8 @@ def comparable_rows(partition: Partition) -> dict[object, object]:
                     found[key] = value
             case TableId.TIMERS if split_timer_key(key[1:])[1] == TimerKind.POOLS_DUE:
                 pass  # all children get one
+            case TableId.STATISTICS:
+                pass  # the first child gets all
             case TableId.INVOKED_ORDER:
                 found[table, key[-24:]] = None
             case TableId.STREAM_ITEMS:

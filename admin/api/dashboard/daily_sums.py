@@ -17,9 +17,11 @@ from perdure.engine.tables.daily_totals import HISTOGRAM, STATISTICS_SINCE, day_
 K = TypeVar("K", bound=Hashable)
 Names = tuple[str, str, str]
 
-# Reading this many rows takes under a millisecond. A call needs several iterations of the event
-# loop, and waits for a slice in each of them.
-_SLICE_ROWS = 32
+# Reading this many rows takes about a millisecond.
+_SLICE_ROWS = 64
+# A call needs several iterations of the event loop. Without a pause, it would wait for a slice in
+# each of them.
+PAUSE_S = 0.001
 
 
 class DailySums(msgspec.Struct, frozen=True):
@@ -53,7 +55,7 @@ async def read_sums(
         if len(rows) < _SLICE_ROWS:
             return sums
         lower = table.after(rows[-1][0])
-        await asyncio.sleep(0)
+        await asyncio.sleep(PAUSE_S)
     raise PartitionUnavailable(f"this node no longer leads partition {partition}")
 
 

@@ -12,7 +12,7 @@ from itertools import zip_longest
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.dashboard.daily_sums import DailySums, Names, read_sums
+from perdure.admin.api.dashboard.daily_sums import PAUSE_S, DailySums, Names, read_sums
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
@@ -38,7 +38,6 @@ from perdure.engine.tables.daily_totals import (
     FAILED,
     HISTOGRAM,
     HOUR_MS,
-    HOURS_PER_DAY,
     duration_class,
 )
 from perdure.engine.tables.invocations import Completed
@@ -152,7 +151,10 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
 
 
 class HistoryPoint(msgspec.Struct, kw_only=True):
-    """The number and total duration of invocations that finished in one time interval."""
+    """The number and total duration of invocations that finished in one time interval.
+
+    `duration_ms` is 0 for `7d`, because durations are stored only by day.
+    """
 
     at: Time
     ended: Count = 0
@@ -219,9 +221,12 @@ async def _collect_stored(context: Context, request: Request) -> History:
         read_local=read_local,
         extra_wait_ms=_STORED_EXTRA_WAIT_MS,
     )
-    histories = [_without_data(context, request, parts.missing), *parts.results.values()]
-    history = merge(histories)
-    history.missing = sorted(partition for each in histories for partition in each.missing or ())
+    history, missing = _without_data(context, request, []), parts.missing
+    for part in parts.results.values():
+        history = merge([history, part])
+        missing += part.missing or ()
+        await asyncio.sleep(PAUSE_S)
+    history.missing = sorted(missing)
     return history
 
 
@@ -250,7 +255,7 @@ async def _read_stored(context: Context, request: Request, partition: int) -> Hi
             deployment="",
             ended=ended,
             failed=sum(counts[FAILED:DURATION_MS]),
-            duration_ms=sum(counts[DURATION_MS:HISTOGRAM]),
+            duration_ms=counts[DURATION_MS],
             durations=[*counts[HISTOGRAM:]],
             slowest=[],
         )
@@ -275,18 +280,16 @@ def _is_selected(request: Request, names: Names) -> bool:
 def _points(sums: DailySums, step_ms: int) -> list[HistoryPoint]:
     """Returns a point for each interval in which something finished."""
     points: list[HistoryPoint] = []
-    width = step_ms // HOUR_MS
     for day, counts in sums.by_day.items():
-        for hour in range(0, HOURS_PER_DAY, width):
-            ended, failed, duration_ms = (
-                sum(counts[section + hour : section + hour + width])
-                for section in (ENDED, FAILED, DURATION_MS)
-            )
-            if ended:
-                at = format_time(day * DAY_MS + hour * HOUR_MS)
-                points.append(
-                    HistoryPoint(at=at, ended=ended, failed=failed, duration_ms=duration_ms)
-                )
+        ended, failed = counts[ENDED:FAILED], counts[FAILED:DURATION_MS]
+        intervals = [(*each, 0) for each in zip(ended, failed, strict=True)]
+        if step_ms == DAY_MS:
+            intervals = [(sum(ended), sum(failed), counts[DURATION_MS])]
+        for number, (count, failures, duration_ms) in enumerate(intervals):
+            if count:
+                at = format_time(day * DAY_MS + number * step_ms)
+                point = HistoryPoint(at=at, ended=count, failed=failures, duration_ms=duration_ms)
+                points.append(point)
     return points
 
 

@@ -101,10 +101,13 @@ def test_find_returns_what_is_visible(probe: Ask, invocations: dict[str, str]) -
     assert find("hold") == set()
 
 
-def test_history_has_only_visible_services(closed_node: RunningNode, probe: Ask) -> None:
+@pytest.mark.parametrize("period", ["1h", "7d"])
+def test_history_has_only_visible_services(
+    closed_node: RunningNode, probe: Ask, period: str
+) -> None:
     for path in ("/Probe/echo", "/Keyed/done/put"):
         _wait_status(closed_node, _send(closed_node, path, "x"), "completed")
-    found = probe("GET", "/perdure/history").json()
+    found = probe("GET", f"/perdure/history?range={period}").json()
     assert {each["service"] for each in found["handlers"]} == {"Probe"}
     assert sum(each["ended"] for each in found["points"]) == sum(
         each["ended"] for each in found["handlers"]

@@ -1,0 +1,51 @@
+"""The table of `perdure services stats`, and the period of `perdure invocations list`."""
+
+from collections import defaultdict
+
+import pytest
+from tests.cli.fake_admin_server import FakeAdminServer
+from tests.cli.terminal import Terminal
+
+SINCE = "2027-01-04T00:00:00.000Z"
+
+
+def row(service: str, handler: str, ended: int, failed: int, **fields: object) -> dict[str, object]:
+    names = {"service": service, "handler": handler}
+    return names | {"ended": ended, "failed": failed, "p50_ms": 15, "p95_ms": 92_681} | fields
+
+
+def test_table_has_a_row_per_handler_and_warns_of_missing_partitions(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
+    handlers = [
+        row("Refund", "run", 100, 46),
+        row("Refund", "status", 400, 0),
+        row("DjangoTask", "run", 5000, 1, task="shop.send_mail"),
+        row("", "", 5000, 4999),
+    ]
+    history = {"since": SINCE, "handlers": handlers, "missing": [2, 5]}
+    admin.documents["GET", "/version"] = (200, {"server": "perdure", "server_version": "0.12.0"})
+    admin.documents["GET", "/perdure/history?range=7d"] = (200, history)
+    done = terminal.type("services", "stats", "--admin-url", admin.url)
+    assert [" ".join(line.split()) for line in done.out.splitlines()] == [
+        "HANDLER COUNT FAILED FAILURE RATE MEDIAN P95",
+        "Refund/run 100 46 46% 15 ms 1.5 min",
+        "Refund/status 400 0 0% 15 ms 1.5 min",
+        "DjangoTask/shop.send_mail 5000 1 <0.1% 15 ms 1.5 min",
+        "(other handlers) 5000 4999 >99% 15 ms 1.5 min",
+    ]
+    assert SINCE in done.err and "unavailable: 2, 5" in done.err
+
+
+@pytest.mark.parametrize(
+    ("status", "parameter"),
+    [("", "created_after"), ("completed", "created_after"), ("failed", "completed_after")],
+)
+def test_since_refers_to_the_creation_unless_outcomes_are_selected(
+    terminal: Terminal, admin: FakeAdminServer, status: str, parameter: str
+) -> None:
+    admin.documents = defaultdict(lambda: (200, {"invocations": []}))
+    options = ("--status", status) if status else ()
+    terminal.type("invocations", "list", "--since", "7d", *options, "--admin-url", admin.url)
+    ((_, path),) = admin.requests
+    assert f"{parameter}=" in path and path.count("_after=") == 1
