@@ -16,7 +16,7 @@ from perdure.engine.commands.apply_version import (
     SEEDS_BY_TIME,
 )
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover
-from perdure.engine.tables.invocations import Spec, first_run_of
+from perdure.engine.tables.invocations import Spec, first_run_of, has_archived_work
 from perdure.proto import service_pb2 as pb
 from perdure.proto.runs import Retained, Run, StepOrigin
 
@@ -80,6 +80,8 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
         rerun.set_prefix(first_run=first_run_of(rerun.row.spec))
     else:
         rerun.set_run(keeps_callers=rerun.command.keeps_callers)
+    if rerun.last_command and has_archived_work(rerun.row):
+        rerun.set_prefix(has_archived_work=True)
     rerun.set_spec(random_seed=first_seed(rerun.run))
 
 

@@ -280,6 +280,8 @@ class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     continued_at_ms: int = 0
     # Set only if the current run is the one that has continued.
     first_run: FirstRun | None = None
+    # True if the run retains the work of an archived run, directly or through other reruns.
+    has_archived_work: bool = False
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -576,6 +578,12 @@ Result = Success | Failure
 def unless_archived(row: Invocation | None) -> Invocation | None:
     """Returns an invocation as callers and handlers see it. To them, an archived one is gone."""
     return None if type(row) is Completed and row.is_archived else row
+
+
+def has_archived_work(row: Invocation) -> bool:
+    """Returns whether a run is archived, or has retained the work of a run that was."""
+    is_inherited = row.spec.prefix is not None and row.spec.prefix.has_archived_work
+    return is_inherited or (type(row) is Completed and row.is_archived)
 
 
 def archive_period_ms(spec: Spec, progress: Progress, outcome: int) -> int:

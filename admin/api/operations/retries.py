@@ -20,8 +20,12 @@ from perdure.admin.api.operations.actions import LATEST, check_retry, choose, re
 from perdure.admin.api.operations.continuing import continue_tree, find_point
 from perdure.admin.api.operations.retry_decision import EXPIRED_CALLS, Facts, decide
 from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
-from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, WaitingCaller, with_run
-from perdure.admin.api.rerun_safety.late_retries import has_expired_calls, was_archived
+from perdure.admin.api.operations.retry_messages import (
+    RetryOptions,
+    RetryVerdict,
+    WaitingCaller,
+    with_run,
+)
 from perdure.admin.api.operations.retry_order import has_newer_success
 from perdure.admin.api.rerun_safety.compensations import (
     Cleanup,
@@ -32,6 +36,7 @@ from perdure.admin.api.rerun_safety.compensations import (
 )
 from perdure.admin.api.rerun_safety.descendants import Survey, read_work, survey
 from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
+from perdure.admin.api.rerun_safety.late_retries import has_expired_calls
 from perdure.admin.api.rerun_safety.repeated_calls import (
     Repetition,
     calls_of,
@@ -59,6 +64,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     SourceKind,
+    has_archived_work,
     origin_of,
 )
 from perdure.engine.tables.keys import index_suffix
@@ -242,7 +248,7 @@ def _judge(
     verdict.due = found.due = found.due or sagas
     starts_over = not options.from_failure
     is_exclusive = row.spec.target.kind == HandlerKind.EXCLUSIVE
-    may_hide_success = starts_over and is_exclusive and was_archived(row)
+    may_hide_success = starts_over and is_exclusive and has_archived_work(row)
     facts = replace(
         _add_survey(facts, context, store, found, options),
         has_newer_calls=may_hide_success or has_newer_success(store, target, row.spec),
