@@ -269,6 +269,12 @@ def test_rerun_is_archived_for_a_period_of_its_own(durable, from_entry):
     assert [each["id"] for each in listed(durable, "result=failed")] == [rerun["new_invocation_id"]]
 
 
+def test_bulk_sends_are_archived(durable):
+    durable.client.send_many(work, ["card", "ship", "receipt"])
+    durable.advance(seconds=5 * DAY_S)
+    assert len(listed(durable, "result=failed")) == 3
+
+
 @pytest.mark.parametrize("is_shortened", [False, True])
 def test_hook_archives_its_calls_until_the_retention_is_shortened(durable, is_shortened):
     start(durable, work, "open")

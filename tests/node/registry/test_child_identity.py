@@ -12,7 +12,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.hashing import digest_of
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.engine.commands.apply_version import APPLY_VERSION, DERIVED_SEEDS
+from perdure.engine.commands.apply_version import APPLY_VERSION, ARCHIVED_FAILURES, DERIVED_SEEDS
 from perdure.engine.tables.invocations import Source, SourceKind, Spec
 from perdure.engine.tables.journal import CallInfo
 from perdure.engine.tables.partition_store import PartitionStore
@@ -62,6 +62,11 @@ def resolve(
     spec = replace(spec, has_child_blocks=has_child_blocks)
     parent = Parent(make_invocation_id(1, 1), spec, store, "ab")
     return resolver.resolve(replace(Callee("Shop", "buy", "", None, parent=parent), **call))
+
+
+def test_call_is_archived_only_once_all_replicas_can_store_that() -> None:
+    assert resolve(version=ARCHIVED_FAILURES).failure_retention_ms != 0
+    assert resolve(version=ARCHIVED_FAILURES - 1).failure_retention_ms == 0
 
 
 def test_repeated_call_is_identical() -> None:
