@@ -1,6 +1,10 @@
 """Every invariant of the whole-product simulator notices a rule that the product has lost."""
 
 import pytest
+from tests.simulation.harness.product.archive.mutations import MUTATIONS as ARCHIVE_MUTATIONS
+from tests.simulation.harness.product.archive.simulation import (
+    INVARIANT_NAMES as ARCHIVE_INVARIANTS,
+)
 from tests.simulation.harness.product.edits.mutations import MUTATIONS as EDIT_MUTATIONS
 from tests.simulation.harness.product.edits.orders import INVARIANT_NAMES as EDIT_INVARIANTS
 from tests.simulation.harness.product.effects.invariants import INVARIANTS as TREE_INVARIANTS
@@ -14,11 +18,14 @@ def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
     assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
     assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
+    assert {mutation.invariant for mutation in ARCHIVE_MUTATIONS} == set(ARCHIVE_INVARIANTS)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "mutation", [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS], ids=lambda mutation: mutation.rule
+    "mutation",
+    [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS, *ARCHIVE_MUTATIONS],
+    ids=lambda mutation: mutation.rule,
 )
 def test_mutation_is_noticed(mutation: Mutation) -> None:
     intact = simulate(mutation.scenario)

@@ -9,6 +9,7 @@ from typing import Any, Protocol, TypeVar
 from perdure import App, Client, PayloadCodec
 from perdure.core.clock import Clock
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.config.model import RetentionConfig
 
 T = TypeVar("T")
 
@@ -56,6 +57,12 @@ class Backend(Protocol):
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the virtual event loop, and cleans up afterwards."""
         ...
+
+    def set_retention(self, retention: RetentionConfig) -> None:
+        """Replaces the retention settings. This must precede ``start``."""
+
+    async def skip_time(self, seconds: int) -> None:
+        """Moves every wall clock forward, which is far cheaper than waiting for days."""
 
     async def start(self, app: App, version: str = ...) -> None:
         """Starts the servers, and workers for the first version of the program."""

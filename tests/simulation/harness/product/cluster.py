@@ -14,8 +14,10 @@ from functools import partial
 from math import inf
 from typing import Any, TypeVar, cast
 
+from msgspec.structs import replace
 from tests.simulation.harness.cluster.cluster_monitor import watching
 from tests.simulation.harness.cluster.simulated_cluster import NoProgress, SimulatedCluster
+from tests.simulation.harness.environment import ports
 from tests.simulation.harness.environment.ports import SimClock, SimEntropy
 from tests.simulation.harness.environment.sockets import Sockets
 from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
@@ -150,6 +152,10 @@ class Cluster:
                 self._loop.discard()
 
     # --- Starting, deploying and stopping ---------------------------------------------------------
+
+    def set_retention(self, retention: RetentionConfig) -> None:
+        for machine in self._machines:
+            machine.config = replace(machine.config, retention=retention)
 
     async def start(self, app: App, version: str = "0") -> None:
         """Forms the cluster, and waits until workers have registered ``app``."""
@@ -296,6 +302,16 @@ class Cluster:
         inject = self._disrupt_node if kind in NODE_FAULTS else self._disrupt_worker
         self._disruptions.append(_spawn(inject(kind, self._dice.choice(_DURATIONS_S))))
         await asyncio.sleep(0)
+
+    async def skip_time(self, seconds: int) -> None:
+        """Returns once the nodes have compared their clocks, and adopted the new time."""
+        ports.EPOCH_MS += seconds * 1000
+        self._changed_at = self.clock.monotonic()
+        self._loop.speed_up()
+        await self._until(self._are_clocks_right, "the nodes have adopted the new time")
+
+    def _are_clocks_right(self) -> bool:
+        return all(self.clock.now_ms() - life.host.clock.now_ms() < 1000 for life in self._lives())
 
     async def heal(self) -> None:
         """Ends all faults, completes the upgrade, and waits until the cluster is stable."""

@@ -8,6 +8,7 @@ from typing import cast
 from unittest.mock import patch
 from uuid import UUID
 
+from tests.simulation.harness.environment import ports
 from tests.simulation.harness.environment.handler_threads import simulated_handler_threads
 from tests.simulation.harness.environment.loop import OWNER
 from tests.simulation.harness.environment.ports import SimEntropy
@@ -58,6 +59,7 @@ def simulated_environment(dice: random.Random, clock: Clock) -> Iterator[None]:
         *((kind, "__hash__", hash_by_first_use) for kind in _SET_MEMBERS),
         (SystemEntropy, "bits", seeded.bits),
         (SystemEntropy, "jitter", seeded.jitter),
+        (ports, "EPOCH_MS", ports.EPOCH_MS),  # The backend moves it to skip time.
         (connecting, "random", dice),
         (workers, "uuid4", draw_uuid),
         (current_step, "uuid4", draw_uuid),

@@ -18,6 +18,7 @@ from perdure import App, Client, Handler
 from perdure.admin.api.http.job_registry import Verb
 from perdure.admin.api.invocations import inspection
 from perdure.admin.api.operations import actions
+from perdure.node.config.model import RetentionConfig
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.client.selection import Selection
@@ -27,6 +28,7 @@ _ONE_STEP = "affects one step's attempts, and not the lifecycle of its invocatio
 _REAL_TIME = "needs threads, processes or a database, which don't run in virtual time"
 _CONNECTION = "concerns the connection, which the backend provides"
 _SAME_ROUTINE = "calls the routine of the single verb, which is generated"
+_MAXIMUM = "only shortens a period, before there is a call"
 
 NOT_GENERATED = {
     "declared.abort_timeout": "needs a worker that freezes: see simulated_workers.py",
@@ -62,6 +64,10 @@ NOT_GENERATED = {
     "bulk.purge-journal": _SAME_ROUTINE,
     "bulk.restart-as-new": _SAME_ROUTINE,
     "bulk.start": _SAME_ROUTINE,
+    "retention.workflow_completion_ms": "is only the default of a workflow's own `retention`",
+    "retention.journal_ms_max": _MAXIMUM,
+    "retention.idempotency_ms_max": _MAXIMUM,
+    "retention.workflow_completion_ms_max": _MAXIMUM,
 }
 """What scenarios leave out, and why."""
 
@@ -80,6 +86,7 @@ def offered() -> set[str]:
         retry=_keywords(Selection.retry),
         single=[route.pattern.rpartition("/")[2] for route in routes],
         bulk=get_args(Verb),
+        retention=RetentionConfig.__struct_fields__,
     )
 
 
@@ -110,6 +117,7 @@ def generated() -> set[str]:
         retry=[*stories.Retry.__struct_fields__, "include"],  # the effects family's repair
         single=[*SINGLE_VERBS, "restart-as-new"],  # Manage and Rerun
         bulk=[*BULK_VERBS, "signal", "continue"],  # Bulk, Answer and Retry
+        retention=["journal_ms", "idempotency_ms", "failures_ms"],  # backends, the archive family
     )
 
 

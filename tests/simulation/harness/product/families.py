@@ -1,6 +1,9 @@
 """The families of scenarios, each with its own generator and its own way to judge a run."""
 
 from tests.simulation.harness.product import generator, invariants, scenario, simulation
+from tests.simulation.harness.product.archive import generator as archive_generator
+from tests.simulation.harness.product.archive import simulation as archive_simulation
+from tests.simulation.harness.product.archive import stories as archive_stories
 from tests.simulation.harness.product.backend import BackendFactory
 from tests.simulation.harness.product.edits import generator as edit_generator
 from tests.simulation.harness.product.edits import orders
@@ -15,20 +18,31 @@ from tests.simulation.harness.product.oracle import simulation as oracle_simulat
 from tests.simulation.harness.product.oracle import stories as oracle_stories
 from tests.simulation.harness.product.single_node import SingleNode
 
-AnyScenario = scenario.Scenario | stories.Scenario | oracle_stories.Scenario | edit_stories.Scenario
+AnyScenario = (
+    scenario.Scenario
+    | stories.Scenario
+    | oracle_stories.Scenario
+    | edit_stories.Scenario
+    | archive_stories.Scenario
+)
 
 FAMILIES = {
     "options": generator,
     "effects": tree_generator,
     "asyncio": oracle_generator,
     "edits": edit_generator,
+    "archive": archive_generator,
 }
 ROTATING_INVARIANTS = (
     *invariants.INVARIANTS,
     *tree_invariants.INVARIANTS,
     oracle_simulation.AGREES,
 )
-INVARIANT_NAMES = (*ROTATING_INVARIANTS, *orders.INVARIANT_NAMES)
+INVARIANT_NAMES = (
+    *ROTATING_INVARIANTS,
+    *orders.INVARIANT_NAMES,
+    *archive_simulation.INVARIANT_NAMES,
+)
 
 # These families share one range of seeds. Any other family has a scenario for every seed.
 _ROTATION = ("options", "effects", "options", "effects", "asyncio", "effects")
@@ -37,6 +51,7 @@ _SIMULATIONS = {
     stories.Scenario: tree_simulation,
     oracle_stories.Scenario: oracle_simulation,
     edit_stories.Scenario: edit_simulation,
+    archive_stories.Scenario: archive_simulation,
 }
 
 

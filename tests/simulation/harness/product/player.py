@@ -23,10 +23,11 @@ _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and bac
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
 _EXPIRY_PERIODS_MAX = 3  # some keys are checked only once in each retention period
-# Objects, promises of workflows that never ran, configuration and bookkeeping don't expire.
-_PERMANENT_TABLES = frozenset(
+# Objects, promises of workflows that never ran, configuration and bookkeeping don't expire. Old
+# statistics are deleted only when a later invocation ends.
+PERMANENT_TABLES = frozenset(
     {"STATE", "PROMISES", "NAMES", "SCHEDULES", "SCHEDULE_RUNS", "SCHEDULE_TIMES", "BOOK"}
-    | {"BACKFILLED_RUNS", "META", "SEQUENCES", "SCRUBS"}
+    | {"BACKFILLED_RUNS", "META", "SEQUENCES", "SCRUBS", "STATISTICS"}
 )
 
 
@@ -206,7 +207,7 @@ async def _await_expiry(backend: Backend) -> list[str]:
     """Waits for all rows to expire, and returns the tables in which some never did."""
     for _ in range(_EXPIRY_PERIODS_MAX):
         await asyncio.sleep(RETENTION_S + 30)
-        remaining = sorted(set(tables_containing(backend.stores())) - _PERMANENT_TABLES)
+        remaining = sorted(set(tables_containing(backend.stores())) - PERMANENT_TABLES)
         if not remaining:
             break
     return remaining

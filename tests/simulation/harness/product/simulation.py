@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from tests.simulation.harness.product.archive.world import World as ArchiveWorld
 from tests.simulation.harness.product.backend import BackendFactory
 from tests.simulation.harness.product.edits.world import World as EditWorld
 from tests.simulation.harness.product.effects.world import World as TreeWorld
@@ -32,7 +33,7 @@ class Report(NamedTuple):
 
     violations: dict[str, list[str]]
     cases: Counter[str]
-    ledger: Ledger | TreeWorld | EditWorld
+    ledger: Ledger | TreeWorld | EditWorld | ArchiveWorld
 
     def add(self, name: str, verdicts: Verdicts) -> None:
         for holds, evidence in verdicts:

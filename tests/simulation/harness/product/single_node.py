@@ -189,6 +189,12 @@ class SingleNode:
         ):
             yield
 
+    def set_retention(self, retention: RetentionConfig) -> None:
+        self._config = msgspec.structs.replace(self._config, retention=retention)
+
+    async def skip_time(self, seconds: int) -> None:
+        self.clock.offset_ms += seconds * 1000
+
     async def start(self, app: App, version: str = _FIRST_VERSION) -> None:
         await self._boot()
         await self._start_worker(app, version)
