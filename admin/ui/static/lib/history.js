@@ -30,6 +30,29 @@ export function total(rows) {
 }
 
 /**
+ * Sums the history by handler or Django task, across deployments, with the most failures first.
+ * @param {any[]} rows @returns {(Ended & { service: string, handler: string, task?: string })[]}
+ */
+export function byHandler(rows) {
+  const groups = Object.values(Object.groupBy(rows, ({ service, handler, task }) => `${service}/${handler}/${task}`));
+  return groups
+    .map((group = []) => ({ service: group[0].service, handler: group[0].handler, task: group[0].task, ...total(group) }))
+    .sort((one, other) => other.failed - one.failed || other.ended - one.ended);
+}
+
+/** Returns the name of a workflow's main handler, or undefined for any other service. @param {any} service @returns {string | undefined} */
+export const mainHandler = (service) => service?.handlers.find((/** @type {any} */ { ty }) => ty === "Workflow")?.name;
+
+/**
+ * Sums a service's rows. Only a workflow's runs count, because the calls that poll it would dilute its failure rate.
+ * @param {any[]} rows @param {string} name @param {any} service  Its registration, if it still has one.
+ */
+export function totalOfService(rows, name, service) {
+  const main = mainHandler(service);
+  return total(rows.filter((row) => row.service === name && (main === undefined || row.handler === main)));
+}
+
+/**
  * Returns the histogram bucket that contains a quantile, or -1 if the histogram is empty. Bucket n
  * is centred on 2^(n/2) ms.
  * @param {number[]} durations @param {number} share @returns {number}

@@ -49,13 +49,15 @@ export default function Invocation({ parts }) {
   const isOnFormer = isStuck && latest && latest !== found.deployment;
   return html`
     <header class="subject">
-      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.has_incomplete_saga && html`<span class="tag bad">saga incomplete</span>`}${found.moved && html`<span class="tag">moved to new code</span>`}</p>
+      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.has_incomplete_saga && html`<span class="tag bad">saga incomplete</span>`}${found.moved && html`<span class="tag">moved to new code</span>`}${
+        found.is_archived && html`<span class="tag">archived</span>`}</p>
       <${Heading} title=${`${found.target} ${statusOf(found)}`}><${Verdict} of=${found} why=${why.value} /><//>
       <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
         failure=${isStuck ? found.last_failure?.message : ""} />
     </header>
     <div class="invocation">
       <div class="cause">
+        ${found.is_archived && html`<p class="muted">This invocation has expired for callers and handlers, and is archived until <${At} at=${found.archived_until} />. <a href=${`${address(["docs", "history"])}#what-callers-see`}>Learn more</a></p>`}
         <${Problems} of=${(found.saga_reports ?? []).map((/** @type {string} */ report) => ({ severity: "critical", what: "A saga is incomplete", advice: visible(report) }))} />
         <${Problems} of=${found.changed_arguments ? [{ severity: "warning", what: "Replayed with different arguments", advice: visible(found.changed_arguments.message) }] : []} />
         <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
@@ -168,7 +170,8 @@ function Facts({ of, times }) {
     ["Previous definition", of.previous_definition && html`<code>${of.previous_definition}</code>`],
     ["Idempotency key", of.idempotency_key && html`<code>${of.idempotency_key}</code>`],
     ["SDK", of.last_attempt_server],
-    ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
+    [of.is_archived ? "Expired for callers" : "Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
+    [of.is_archived ? "Archived until" : "Then archived until", of.archived_until && html`<${At} at=${of.archived_until} />`],
   ];
   return html`<aside class="facts" aria-label="Details">
     <dl>${facts.filter(([, value]) => value !== undefined && value !== false && value !== null && value !== "").map(

@@ -1,8 +1,9 @@
 // The overview page: a health headline, key counts, failures, queues and services.
 
 import { useState } from "../vendor/libraries.js";
-import { curve, percent, percentile, total } from "../lib/history.js";
+import { curve, mainHandler, percent, percentile, totalOfService } from "../lib/history.js";
 import { separateMismatches } from "../lib/mismatches.js";
+import { minutesSince } from "../lib/periods.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { lookOf, VIEWS } from "../lib/statuses.js";
 import { duration } from "../lib/times.js";
@@ -12,9 +13,9 @@ import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown, Problems, Took } from "../parts/basics.js";
 import { DeployWatch, useDeployments } from "../parts/deploy-watch.js";
 import { Long } from "../parts/filter.js";
+import { History, time, useMinute, useRange } from "../parts/history.js";
 import { html, lazy } from "../parts/html.js";
 import { Icon } from "../parts/icons.js";
-import { LastHour, minutesSince, time, useMinute } from "../parts/last-hour.js";
 import { address } from "../parts/place.js";
 import { Queues } from "../parts/queues.js";
 import { Headline } from "../parts/sentence.js";
@@ -44,6 +45,8 @@ export default function Overview() {
   const data = useData("perdure/overview", { topics: "overview" });
   const failed = useData("perdure/overview/failed", { topics: "overview" });
   const history = useData("perdure/history?range=1h", { every: 10_000 });
+  const { range, data: ranged } = useRange(history);
+  const registered = useData("services", { every: MINUTE, topics: "registry" }).value?.services;
   const inFlight = useData("perdure/overview/history", { every: MINUTE / 2 }).value;
   const deployments = useDeployments();
   const minute = useMinute();
@@ -52,21 +55,22 @@ export default function Overview() {
   const failing = sum(found.statuses, ["backing-off"]);
   const incompleteSagas = history.value?.incomplete_sagas ?? 0;
   const { mismatches, problems, failures } = separateMismatches(cluster.value.problems, found);
+  const isNew = may("cluster") && deployments.all?.length === 0 && found.services.length === 0;
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
     <${Heading} title=${title}><${Headline} text=${verdict(problems, { ...found, failures }, incompleteSagas, failed.value)} /><//>
     <${Problems} of=${[...problems.filter(isCritical), ...mismatches, ...problems.filter((each) => !isCritical(each))]} onDone=${cluster.reload} />
     ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
-    ${history.value?.points.length > 0 && html`<${LastHour} of=${history.value} />`}
     ${incompleteSagas > 0 && html`<${IncompleteSagas} count=${incompleteSagas} />`}
     ${found.deadlocks.length > 0 && html`<${Deadlocks} of=${found.deadlocks} />`}
     ${failures.length > 0 && html`<${Failures} of=${failures} isComplete=${found.is_complete} deployments=${deployments.all ?? []} onDone=${data.reload} />`}
     ${(failed.error || failed.value?.groups.length > 0 || failed.value?.is_complete === false) && html`<${FailedGroups} data=${failed} />`}
     ${found.queues.length > 0 && html`<${Queues} of=${found.queues} />`}
-    ${may("cluster") && deployments.all?.length === 0 && found.services.length === 0
+    ${!isNew && html`<${History} data=${ranged} range=${range} />`}
+    ${isNew
       ? html`<${FirstService} onDone=${deployments.reload} />`
-      : html`<${Services} of=${found.services} isComplete=${found.is_complete} handlers=${history.value?.handlers ?? []} />`}
+      : html`<${Services} of=${found.services} isComplete=${found.is_complete} range=${range} history=${ranged.value} registered=${registered} />`}
     ${!found.is_complete && html`<p class="muted">Failure groups, keys and services are based on the newest ${grouped(found.looked_at)} in-flight invocations.</p>`}
     <${NotShown} of=${found.missing} what="invocations" />
   `;
@@ -80,7 +84,7 @@ function Number({ of, statuses, points, minute }) {
   return html`<li><a href=${address(["invocations"], { view: of.view })} class=${count ? of.tone : ""}>
     <span class="number-title"><${Icon} name=${of.icon} />${of.title}</span>
     <span class="number-line"><strong>${text}</strong>${
-      points.length >= POINTS_MIN && html`<${Curve} values=${[...curve(points, wanted, minute, minutesSince(points[0].at, minute)), count]} since=${time(points[0].at, minute)} />`}</span>
+      points.length >= POINTS_MIN && html`<${Curve} values=${[...curve(points, wanted, minute, minutesSince(points[0].at, minute)), count]} since=${time(points[0].at)} />`}</span>
     <span class="muted">${oldestAt ? html`oldest <${Ago} at=${oldestAt} />` : "now"}</span>
   </a></li>`;
 }
@@ -155,14 +159,18 @@ function Failures({ of, isComplete, deployments, onDone }) {
 
 /**
  * Each service's in-flight and recently completed invocations, with unhealthy services first.
- * @param {{ of: any[], isComplete: boolean, handlers: any[] }} props
+ * @param {{ of: any[], isComplete: boolean, range: import("../lib/periods.js").Range, history: any, registered?: any[] }} props
  */
-function Services({ of, isComplete, handlers }) {
+function Services({ of, isComplete, range, history, registered }) {
+  /** @type {any[]} */
+  const handlers = history?.handlers ?? [];
+  const isLoaded = Boolean(history && registered);
+  const byName = new Map(registered?.map((each) => [each.name, each]));
   const names = [...new Set([...of.map(({ service }) => service), ...handlers.map(({ service }) => service)])].filter(Boolean);
-  if (names.length === 0) return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
+  if (names.length === 0) return history && html`<${Empty} title="No recent invocations."><a href="services">Call a handler</a><//>`;
   const rows = names.map((service) => {
     const counts = of.find((each) => each.service === service)?.counts ?? {};
-    const ended = total(handlers.filter((each) => each.service === service));
+    const ended = totalOfService(isLoaded ? handlers : [], service, byName.get(service));
     const trouble = (counts["backing-off"] ?? 0) + (counts.paused ?? 0) + ended.failed;
     return { service, counts, ended, trouble };
   });
@@ -171,18 +179,18 @@ function Services({ of, isComplete, handlers }) {
   return html`<section aria-labelledby="services">
     <h2 id="services">Services</h2>
     <${Long} rows=${rows}>${(/** @type {typeof rows} */ drawn) => html`<table class="rows" data-rows aria-label="Services">
-      <thead><tr><th>Service</th><th>In flight</th><th class="end wide">Last hour</th><th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
+      <thead><tr><th>Service</th><th>In flight</th><th class="end wide">${range.days ? range.title : "Last hour"}</th><th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
       <tbody>${drawn.map(({ service, counts, ended }) => {
         const p95 = percentile(ended.durations, 0.95);
         const isOwn = service.startsWith("perdure."); // Built-in services have no page.
         return html`<tr key=${service}>
-          <td><a class="row-link" href=${isOwn ? address(["invocations"], { service }) : address(["services", service])}>${service}</a>${isOwn && html` <span class="tag">built in</span>`}</td>
+          <td><a class="row-link" href=${isOwn ? address(["invocations"], { service }) : address(["services", service], { range: range.days ? range.name : "" })}>${service}</a>${isOwn && html` <span class="tag">built in</span>`}</td>
           <td><div class="counts">${Object.entries(counts).map(([status, count]) => {
             const { word, icon, tone } = lookOf(status);
             return html`<a key=${status} class=${`status ${tone}`} href=${address(["invocations"], { service, status })}>
               <${Icon} name=${icon} /><span class="number">${countText(/** @type {number} */ (count), isComplete)}</span> ${word}</a>`;
           })}</div></td>
-          <td class="end number wide">${grouped(ended.ended)}</td>
+          <td class="end number wide">${!isLoaded ? "–" : mainHandler(byName.get(service)) ? counted(ended.ended, "run") : grouped(ended.ended)}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
           <td class="end number wide">${p95 === null ? "–" : duration(p95)}</td>
         </tr>`;

@@ -1,5 +1,6 @@
 // The service page: its activity, handlers, settings and newest invocations.
 
+import { mainHandler } from "../lib/history.js";
 import { content, handlerKind, KINDS } from "../lib/services.js";
 import { readable } from "../lib/times.js";
 import { Activity } from "../parts/activity.js";
@@ -7,9 +8,9 @@ import { path, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing } from "../parts/basics.js";
 import { Act } from "../parts/forms.js";
 import { Gathering } from "../parts/gathering.js";
+import { History, useHistory, useRange } from "../parts/history.js";
 import { html } from "../parts/html.js";
 import { InvocationTable } from "../parts/invocation-table.js";
-import { LastHour } from "../parts/last-hour.js";
 import { address } from "../parts/place.js";
 import { Playground } from "../parts/playground.js";
 import { may } from "../parts/session.js";
@@ -32,7 +33,12 @@ export default function Service({ parts }) {
   const activity = useData(`perdure/overview/handlers?${target}`, { every: 5_000 });
   const newest = useData(`perdure/invocations?order=newest&limit=15&scan=5000&partial=true&${target}`, { topics: `service:${name}` });
   const history = useData(`perdure/history?range=1h&${target}`, { every: 10_000 });
+  const { range, data: ranged } = useRange(history, target);
   const service = data.value;
+  // A workflow's chart counts its runs, and not the calls that poll it.
+  const main = handlerName ? undefined : mainHandler(service);
+  const charted = main ? new URLSearchParams({ service: name, handler: main }) : target;
+  const runs = useHistory(main ? range : null, charted);
   if (!service) return html`<${Heading} title=${name}>${name}<//><${Missing} data=${data} what="the service" />`;
   const handlers = service.handlers.filter((/** @type {any} */ each) => !handlerName || each.name === handlerName);
   const title = handlerName ? `${name}/${handlerName}` : name;
@@ -46,7 +52,7 @@ export default function Service({ parts }) {
     <div class="columns">
       <div class="column-main">
         ${handlers.length > 0 && html`<${Activity} data=${activity} service=${name} handlers=${handlers.map((/** @type {any} */ each) => each.name)} />`}
-        ${handlers.length > 0 && history.value && html`<${LastHour} of=${history.value} />`}
+        ${handlers.length > 0 && html`<${History} data=${ranged} range=${range} target=${charted} runs=${main && runs} />`}
         ${handlerName && handlers.map((/** @type {any} */ handler) => html`<section key=${handler.name} aria-label=${handler.name}>
           ${may("invocations") && html`<${Playground} service=${service} handler=${handler} onCalled=${newest.reload} />`}
           <${Schema} title="Input" schema=${handler.input_json_schema} />
@@ -64,7 +70,7 @@ export default function Service({ parts }) {
             </tr>`)}</tbody>
           </table>`}
         </section>`}
-        <${Slowness} rows=${history.value?.handlers ?? []} service=${name} />
+        ${!range.days && html`<${Slowness} rows=${history.value?.handlers ?? []} service=${name} />`}
         <section aria-labelledby="newest">
           <header class="section-head"><h2 id="newest">Recent invocations</h2><span class="space"></span>
             <a href=${address(["invocations"], { service: name, handler: handlerName })}>All</a></header>

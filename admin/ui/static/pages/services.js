@@ -1,6 +1,6 @@
 // The list of registered services, with their traffic and health.
 
-import { percent, percentile, total } from "../lib/history.js";
+import { percent, percentile, totalOfService } from "../lib/history.js";
 import { KINDS } from "../lib/services.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
@@ -36,7 +36,7 @@ export default function Services() {
       <thead><tr><th>Service</th><th class="wide">Handlers</th><th class="end">In flight</th><th class="end">Calls per minute</th>
         <th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
       <tbody>${drawn.map((/** @type {any} */ { name, ty, handlers, ...service }) => {
-        const ended = total((history?.handlers ?? []).filter((/** @type {any} */ each) => each.service === name));
+        const ended = totalOfService(history?.handlers ?? [], name, { handlers });
         const { scheduled: _, ...counts } = overview?.services.find((/** @type {any} */ each) => each.service === name)?.counts ?? {};
         const inFlight = Object.values(counts).reduce((sum, count) => sum + Number(count), 0);
         const p95 = percentile(ended.durations, 0.95);

@@ -29,7 +29,7 @@ export function FailedGroups({ data }) {
     </table>`}
     ${groups.length > shown && html`<p class="older"><button type="button" onClick=${() => show(Infinity)}>Show ${counted(groups.length - shown, "more error")}</button></p>`}
     ${isComplete === false && html`<p class="muted">Not all failures were checked, so the full list may have ${groups.length ? "more" : "some that need a retry"}.</p>`}
-    <p class="muted">Failures are deleted after their retention period, a day by default, but you can <a href=${`${address(["docs", "deploying"])}#keeping-failures-longer`}>keep them longer</a>.</p>
+    <p class="muted">Failures are kept for a week by default, but <a href=${`${address(["docs", "history"])}#changing-how-long-failures-are-kept`}>retention settings</a> can change that.</p>
     ${chosen && html`<${Bulk} verb=${chosen.verb} filter=${chosen.filter} onClose=${() => choose(null)} />`}
   </section>`;
 }

@@ -42,7 +42,7 @@ export const COLUMNS = [
   { name: "deadline", title: "Deadline", show: (/** @type {any} */ row) => html`<${Ago} at=${row.deadline_at} />` },
   { name: "steps", title: "Steps", isNumber: true, show: (/** @type {any} */ row) => row.command_count },
   { name: "finished", title: "Finished", show: (/** @type {any} */ row) => html`<${Ago} at=${row.completed_at} />` },
-  { name: "expires", title: "Retained until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.expires_at} />` },
+  { name: "expires", title: "Retained until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.archived_until ?? row.expires_at} />` },
 ];
 
 /** A short explanation of an invocation's status. @param {{ of: any }} props */

@@ -11,8 +11,9 @@ const SEARCH_REQUESTS_MAX = 500;
 /** Returns all rows that have been loaded, and a function that loads more.
  * @param {string} target  The request for the first page.
  * @param {Page | null} first
- * @param {number} rowsMin  Pages are loaded automatically until there are this many rows. */
-export function useOlder(target, first, rowsMin) {
+ * @param {number} rowsMin  Pages are loaded automatically until there are this many rows.
+ * @param {(row: any) => boolean} isWanted  Narrows the list further than the request can. */
+export function useOlder(target, first, rowsMin, isWanted = () => true) {
   const start = { target, page: /** @type {Page | null} */ (null), goal: rowsMin, left: SEARCH_REQUESTS_MAX, error: /** @type {any} */ (null) };
   const [stored, store] = useState(start);
   const older = stored.target === target ? stored : start;
@@ -24,7 +25,8 @@ export function useOlder(target, first, rowsMin) {
   const known = new Set(newest.map(({ id }) => id));
   const rows = [...newest, ...(last?.invocations ?? []).filter((row) => !known.has(row.id) && row.created_at <= reached)];
   const cursor = last?.cursor;
-  const isSearching = cursor !== undefined && rows.length < older.goal && older.left > 0;
+  const wanted = rows.filter(isWanted);
+  const isSearching = cursor !== undefined && wanted.length < older.goal && older.left > 0;
 
   useEffect(() => {
     if (!isSearching) return;
@@ -39,6 +41,6 @@ export function useOlder(target, first, rowsMin) {
     return () => abort.abort();
   }, [target, isSearching, older.page]);
 
-  const loadOlder = () => store({ ...older, goal: rows.length + 1, left: SEARCH_REQUESTS_MAX, error: null });
-  return { rows, cursor, lookedUntil: last?.looked_until, isSearching, error: older.error, loadOlder };
+  const loadOlder = () => store({ ...older, goal: wanted.length + 1, left: SEARCH_REQUESTS_MAX, error: null });
+  return { rows: wanted, cursor, lookedUntil: last?.looked_until, isSearching, error: older.error, loadOlder };
 }
