@@ -63,7 +63,9 @@ def stats(context: CliContext, service: str | None, since: str) -> None:
 def _name(row: Document) -> str:
     if not row["service"]:
         return "(other handlers)"
-    return f"{row['service']}/{row.get('task', row['handler'])}"
+    name = f"{row['service']}/{row.get('task', row['handler'])}"
+    # Schedules call a task through another handler, which has its own row.
+    return f"{name} (schedule)" if "task" in row and row["handler"] != "run" else name
 
 
 def _failure_rate(row: Document) -> str:

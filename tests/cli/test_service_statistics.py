@@ -21,6 +21,7 @@ def test_table_has_a_row_per_handler_and_warns_of_missing_partitions(
         row("Refund", "run", 100, 46),
         row("Refund", "status", 400, 0),
         row("DjangoTask", "run", 5000, 1, task="shop.send_mail"),
+        row("DjangoTask", "scheduled", 30, 2, task="shop.send_mail"),
         row("", "", 5000, 4999),
     ]
     history = {"since": SINCE, "handlers": handlers, "missing": [2, 5]}
@@ -32,6 +33,7 @@ def test_table_has_a_row_per_handler_and_warns_of_missing_partitions(
         "Refund/run 100 46 46% 15 ms 1.5 min",
         "Refund/status 400 0 0% 15 ms 1.5 min",
         "DjangoTask/shop.send_mail 5000 1 <0.1% 15 ms 1.5 min",
+        "DjangoTask/shop.send_mail (schedule) 30 2 6.7% 15 ms 1.5 min",
         "(other handlers) 5000 4999 >99% 15 ms 1.5 min",
     ]
     assert SINCE in done.err and "unavailable: 2, 5" in done.err
