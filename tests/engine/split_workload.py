@@ -88,7 +88,7 @@ class Program:
         """Starts each kind of work once or twice, in random order."""
         kinds: list[Callable[[], None]] = [
             *(self._object, self._workflow, self._calls, self._scope, self._rate, self._pool),
-            *(self._schedule, self._stream, self._source, self._batch, self._rerun),
+            *(self._schedule, self._stream, self._source, self._batch, self._rerun, self._archived),
         ]
         kinds += self._dice.sample(kinds, 5)
         self._dice.shuffle(kinds)
@@ -151,6 +151,16 @@ class Program:
         self._effects(run, e.get_promise(1, "p"), sleep, waiting)
         for kind in (ReusableKind.START, ReusableKind.MESSAGE):
             self.harness.invoke(Target("Deploy", kind.name, key, kind.value), id=self._id(key))
+
+    def _archived(self) -> None:
+        """Fails a workflow that has no retention, so that it is archived immediately."""
+        key = self._name()
+        id, entry = self._id(key), input_entry([], b"1")
+        call = Invoke(id, e.workflow(key), _INGRESS, None, 0, None, 0, 0, entry)
+        call = msgspec.structs.replace(call, failure_retention_ms=e.DAY_MS)
+        self._propose(partition_key_of(id), call)
+        rows = e.set_state(b"step", b"1"), e.resolve_promise(1, "p", b"1")
+        self._effects(id, *rows, e.output_failure(500, "no"), End())
 
     def _calls(self) -> None:
         caller, key = self.harness.invoke(id=self._id()), self._name()
