@@ -24,6 +24,7 @@ _PAUSES = {
     "/perdure/cluster": 10.0,
     "/perdure/history?range=1h": 10.0,
     "/perdure/overview/history": 30.0,
+    "/services": 60.0,
     "/deployments": 10.0,
     "/perdure/deployments": 10.0,
     "/perdure/session": 30.0,

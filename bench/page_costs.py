@@ -34,7 +34,7 @@ _FRAME = ("/perdure/session", "/perdure/cluster")
 _PAGES = {
     "overview": (
         *("/perdure/overview", "/perdure/overview/failed", "/perdure/overview/history"),
-        *("/perdure/history?range=1h", "/deployments", "/perdure/deployments"),
+        *("/perdure/history?range=1h", "/services", "/deployments", "/perdure/deployments"),
     ),
     **{
         service: (
