@@ -25,8 +25,8 @@ from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.apply_context import TIME_MS_MAX
 from perdure.engine.commands.apply_version import (
-    ARCHIVED_FAILURES,
     APPLY_VERSION,
+    ARCHIVED_FAILURES,
     COALESCING,
     DERIVED_SEEDS,
     FLOW_CONTROL,
@@ -162,18 +162,38 @@ class CatalogueResolver:
         has_idempotency_key = (
             callee.idempotency_key is not None and kind != HandlerKind.WORKFLOW_RUN
         )
-        completion, journal, failure = route.effective.retention(route.handler.kind, has_idempotency_key)
+        completion, journal, failure = route.effective.retention(
+            route.handler.kind, has_idempotency_key
+        )
         if failure and self._version() < ARCHIVED_FAILURES:
             failure = 0  # An older replica would store the journal entry without it.
         flow = self._enter_pools(callee, key)
         rule = self._catalogue().coalescing_rule(callee.service, callee.handler)
         if rule is not None:
             child, coalescing = self._coalesce(callee, rule)
-            call = CallInfo(child, kind, key, completion, journal, coalescing=coalescing, flow=flow, failure_retention_ms=failure)
+            call = CallInfo(
+                child,
+                kind,
+                key,
+                completion,
+                journal,
+                coalescing=coalescing,
+                flow=flow,
+                failure_retention_ms=failure,
+            )
             return self._add_options(call, callee, route)
         target = Target(callee.service, callee.handler, key, kind)
         child, seed = self._identify(callee, target, route)
-        call = CallInfo(child, kind, key, completion, journal, flow=flow, seed=seed, failure_retention_ms=failure)
+        call = CallInfo(
+            child,
+            kind,
+            key,
+            completion,
+            journal,
+            flow=flow,
+            seed=seed,
+            failure_retention_ms=failure,
+        )
         is_unique = unique.METADATA in route.handler.metadata
         if route.call_options is None and not callee.headers and not is_unique:
             return call

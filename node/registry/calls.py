@@ -210,7 +210,9 @@ def make_invoke(
     kind: int = route.handler.kind
     idempotency_key, coalescing = call.idempotency_key, None
     body, id = call.input, None
-    completion_ms, journal_ms, failure_ms = route.effective.retention(kind, idempotency_key is not None)
+    completion_ms, journal_ms, failure_ms = route.effective.retention(
+        kind, idempotency_key is not None
+    )
     if rule is not None and _has_own_id(call) and not rule.settings.prevents_overlap:
         body = rule.input_alone(body)
     elif rule is not None:

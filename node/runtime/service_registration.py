@@ -15,7 +15,12 @@ from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.schedules.declared import check_declarations
-from perdure.node.webhooks.hooks import forward_events, forward_outdated, handlers_with_call_options, shorten_failure_retention
+from perdure.node.webhooks.hooks import (
+    forward_events,
+    forward_outdated,
+    handlers_with_call_options,
+    shorten_failure_retention,
+)
 
 
 def check_discovered(discovered: Discovered) -> None:

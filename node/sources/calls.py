@@ -151,7 +151,9 @@ class RecordCalls:
             if callee.coalescing_rule is not None:
                 partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record, flow)
             id = make_invocation_id(partition_key, uuid)
-        completion_ms, journal_ms, failure_ms = callee.route.effective.retention(handler_kind(kind), is_keyed)
+        completion_ms, journal_ms, failure_ms = callee.route.effective.retention(
+            handler_kind(kind), is_keyed
+        )
         input = input_entry([(SUBSCRIPTION_HEADER, self._id), *headers], record.value or b"")
         if len(input) > MESSAGE_BYTES_MAX:
             raise ValueError(

@@ -185,7 +185,8 @@ def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
             continue
         kind = route.handler.kind
         has_changed = (target.kind, hook.retention) != (
-            kind, route.effective.retention(kind, False)[:2]
+            kind,
+            route.effective.retention(kind, False)[:2],
         )
         if has_changed or _has_call_options(catalogue, target.service, route):
             outdated.add(target.handler_name())

@@ -157,7 +157,7 @@ async def _find_needed(admin: Client | SyncClient, ids: set[str]) -> set[str]:
 def _may_run(invocation: dict[str, Any]) -> bool:
     if invocation["status"] != "completed":
         return True
-    return invocation["result"]["kind"] == "failure" and invocation.get("journal_length", 0) > 0
+    return bool(invocation["result"]["kind"] == "failure" and invocation.get("journal_length"))
 
 
 def _invocation_of(id: str) -> str:

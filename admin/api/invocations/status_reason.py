@@ -28,7 +28,6 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.timestamps import parse_time
 from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables.invocations import (
-    archived_until_ms,
     Completed,
     Failure,
     HandlerKind,
@@ -41,6 +40,7 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Suspended,
     Worker,
+    archived_until_ms,
     lock_of,
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind

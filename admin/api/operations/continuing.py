@@ -12,18 +12,23 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.operations.actions import check_retry, rerun
 from perdure.admin.api.operations.retry_decision import WarningCode
-from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict, WaitingCaller, with_run
+from perdure.admin.api.operations.retry_messages import (
+    RetryOptions,
+    RetryVerdict,
+    WaitingCaller,
+    with_run,
+)
 from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.rerun_safety.rerun_points import Cut
 from perdure.admin.api.rerun_safety.stored_failures import read_failure
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, KEPT_IDENTITY
 from perdure.engine.invocations.children import calls_in
+from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of, origin_of
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.invoker.protocol.rerun_state import has_stale_reads
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
-from perdure.engine.tables.invocations import Completed, HandlerKind, lock_of, origin_of
-from perdure.node.invoker.protocol.rerun_state import has_stale_reads
 
 Submit = Callable[[Context, Iterable[str], RetryOptions], Awaitable[list[RetryVerdict]]]
 

@@ -8,11 +8,10 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Time, format_time
 from perdure.admin.api.http.requests import Request
-from perdure.core.errors import BadRequest, NotFound, PerdureError
+from perdure.core.errors import BadRequest, NotFound, NotImplementedHere, PerdureError
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_key_of
 from perdure.core.limits import HOOK_TIMEOUT_MS, HOOKS_MAX
 from perdure.core.secret import redact_urls
-from perdure.core.errors import NotImplementedHere
 from perdure.engine.commands.actions import Accepted, Outcome
 from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, RULE_SET
 from perdure.engine.commands.commands import Invoke

@@ -50,7 +50,9 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
             break
         details = retry
     input = _get(admin, f"/perdure/invocations/{details['id']}/journal/0?part=value")
-    return Stored(details, input, _read_archived(admin, details) if "is_archived" in details else None)
+    return Stored(
+        details, input, _read_archived(admin, details) if "is_archived" in details else None
+    )
 
 
 def decode(content: bytes, kind: type[T], payloads: Payloads | None = None) -> T:
