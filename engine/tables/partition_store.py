@@ -159,8 +159,6 @@ class PartitionStore(Layers):
         self.backfilled_runs: Groups[int] = Groups(self, TableId.BACKFILLED_RUNS, int)
         self.scrubs: Rows[Scrub] = Rows(self, TableId.SCRUBS, Scrub)
         self.ruleset = RuleTable(self)
-        self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)
-        self.pool_turns: Rows[bytes] = Rows(self, TableId.POOL_TURNS, bytes)
         self.coalescing_groups: Rows[OpenGroup] = Rows(self, TableId.GATHERING, OpenGroup)
         self.unique: Rows[KeyHolder] = Rows(self, TableId.UNIQUE, KeyHolder)
         self.coalesced_inputs: Groups[CoalescedInput] = Groups(
@@ -168,13 +166,18 @@ class PartitionStore(Layers):
         )
         self.joined: Rows[InvocationId] = Rows(self, TableId.JOINED, bytes)
         self.calls: Groups[CallRow] = Groups(self, TableId.CALLS, CallRow)
-        self.pool_times: Rows[int] = Rows(self, TableId.POOL_TIMES, int)
         self.sources: Rows[SourcePartition] = Rows(self, TableId.SOURCES, SourcePartition)
         self.parked: Groups[ParkedRecord] = Groups(self, TableId.PARKED, ParkedRecord)
+        self.daily_totals: Rows[DailyTotals] = Rows(self, TableId.STATISTICS, DailyTotals)
+        self._open_pool_tables()
+
+    def _open_pool_tables(self) -> None:
+        self.pools: Rows[Pool] = Rows(self, TableId.POOLS, Pool)
+        self.pool_turns: Rows[bytes] = Rows(self, TableId.POOL_TURNS, bytes)
+        self.pool_times: Rows[int] = Rows(self, TableId.POOL_TIMES, int)
         self.pool_tickets: Rows[PoolTicket] = Rows(self, TableId.POOL_TICKETS, PoolTicket)
         self.released_slots: Rows[int] = Rows(self, TableId.RELEASED_SLOTS, int)
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
-        self.daily_totals: Rows[DailyTotals] = Rows(self, TableId.STATISTICS, DailyTotals)
 
     def reset(self) -> None:
         """Resets the in-memory state to LSN 0, so that the tables in LMDB can be replaced.

@@ -172,11 +172,7 @@ class CatalogueResolver:
         if rule is not None:
             child, coalescing = self._coalesce(callee, rule)
             call = CallInfo(
-                child,
-                kind,
-                key,
-                completion,
-                journal,
+                *(child, kind, key, completion, journal),
                 coalescing=coalescing,
                 flow=flow,
                 failure_retention_ms=failure,

@@ -247,8 +247,8 @@ async def restart(
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be restarted.
         BadRequest: The index is out of range, or the deployment is incompatible.
     """
-    text = format_invocation_id(target)
-    store = context.gateway.store(partition_key_of(target))
+    text, key = format_invocation_id(target), partition_key_of(target)
+    store = context.gateway.store(key)
     row = _completed(store.invocations.get(target), text)
     spec = row.spec
     if spec.target.kind in _WORKFLOWS:
@@ -256,8 +256,7 @@ async def restart(
             f"{text} belongs to a workflow, which can't be restarted as new. To replace its run, "
             "pass from_step, or from_entry=0 to run it from the start"
         )
-    entry = store.journal.get(target, index_suffix(0))
-    if entry is None:
+    if store.journal.get(target, index_suffix(0)) is None:
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if from_index >= row.progress.journal_length:
         raise BadRequest(
@@ -279,9 +278,7 @@ async def restart(
         if route is not None
         else (spec.completion_retention_ms, spec.journal_retention_ms, spec.failure_retention_ms)
     )
-    fresh = make_invocation_id(
-        partition_key_of(target), ulid(context.clock.now_ms(), context.entropy)
-    )
+    fresh = make_invocation_id(key, ulid(context.clock.now_ms(), context.entropy))
     command = Restart(
         *(target, fresh, from_index, pin, completion_ms, journal_ms),
         keeps_awakeables=is_perdure_sdk,
@@ -291,7 +288,7 @@ async def restart(
         options = _current_options(context, target, spec, route)
         command = msgspec.structs.replace(command, options=options)
     await _check_cleanup(context, command, from_index + 1, force)
-    outcome = await context.propose(command, partition_key_of(target))
+    outcome = await context.propose(command, key)
     if outcome is OperatorResult.NOT_RESTARTABLE:
         raise Unprocessable(
             f"{text} can't be restarted with from={from_index}: an earlier step has no result, or "

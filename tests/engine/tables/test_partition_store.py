@@ -491,6 +491,6 @@ def test_table_numbers_are_stable() -> None:
     later |= {"outcomes": 51, "late_awakeables": 52, "awakeable_forwards": 53, "initial_state": 54}
     later |= {"workflow_uses": 58, "attempt_histories": 60, "invoked_hosts": 64}
     later |= {"handler_timers": 55, "released_slots": 65}
-    later |= {"archived_state": 68, "archived_promises": 69}
+    later |= {"archived_state": 68, "archived_promises": 69, "statistics": 70}
     numbers = {name: number for number, name in enumerate(first)} | later
     assert {table.name.lower(): table.value for table in TableId} == numbers
