@@ -11,6 +11,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Start the node. Its log shows why it exited. Error LOG0007 means that the metadata was rolled back: restore its newest copy, never an older one."
+      - alert: PerdureClusterMissing
+        # A target that has left service discovery has no `up` series, so PerdureNodeDown misses it.
+        expr: max by (cluster_name) (last_over_time(perdure_build_info[6h])) unless max by (cluster_name) (perdure_build_info)
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "no node of {{ $labels.cluster_name }} is reporting metrics"
+          description: "Check that its nodes are running, and that Prometheus lists them as targets. If the cluster was removed on purpose, silence this alert. It ends six hours after the last scrape, even if the cluster is still missing."
       - alert: PerdureNodeKeepsRestarting
         expr: changes(perdure_node_generation[30m]) > 3
         labels: { severity: warn }
@@ -30,12 +38,20 @@ groups:
           summary: "the disk of {{ $labels.node_name }} is full, and the node is rejecting writes"
           description: "Purge completed invocations, or free some disk space. The node then resumes automatically."
       - alert: PerdureServiceWithoutProcess
-        expr: perdure_service_processes == 0
+        expr: perdure_service_waiting_invocations > 0 and perdure_service_processes == 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "no worker for {{ $labels.service }} is connected to {{ $labels.node_name }}"
-          description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected, and `perdure cluster status` whether calls are waiting."
+          summary: "{{ $value }} calls to {{ $labels.service }} are waiting on {{ $labels.node_name }}, which has no worker for it"
+          description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected. If the service was renamed or removed, deploy it again until its calls have finished, or kill them."
+      - alert: PerdureBacklogGrowing
+        # The window is much shorter than `for`, so that a bulk send leaves it before the alert fires.
+        expr: sum by (cluster_name, service) (perdure_service_waiting_invocations) > 100 and sum by (cluster_name, service) (delta(perdure_service_waiting_invocations[10m])) > 0
+        for: 1h
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} calls to {{ $labels.service }} in {{ $labels.cluster_name }} are waiting for a worker, and the backlog has been growing for an hour"
+          description: "Calls are arriving faster than the workers finish them. Add workers, raise their concurrency, or check whether the handlers have become slower."
       - alert: PerdureWorkerFrozen
         expr: max by (cluster_name) (perdure_worker_problems{problem="frozen"}) > 0
         for: 2m
@@ -78,6 +94,16 @@ groups:
         annotations:
           summary: "sticky invocations in {{ $labels.cluster_name }} are waiting for {{ $value }} hosts that have no worker"
           description: "`perdure cluster status` lists the hosts. Start a worker there, or move the invocations to another host."
+      - alert: PerdureFailureRateHigh
+        expr: >-
+          sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m]))
+          / sum by (cluster_name, service, handler) (increase(perdure_invocations_total[15m])) > 0.05
+          and sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m])) >= 5
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the invocations of {{ $labels.service }}/{{ $labels.handler }} in {{ $labels.cluster_name }} have failed or missed their deadline in the last 15 minutes"
+          description: "These invocations have ended, and won't be retried. `perdure invocations list --status failed` lists those that are retained, and `perdure invocations describe ID` shows the error."
       - alert: PerdureInvocationsKeepFailing
         expr: sum by (cluster_name) (perdure_invoker_failing) > 0
         for: 10m
@@ -85,6 +111,13 @@ groups:
         annotations:
           summary: "{{ $value }} invocations in {{ $labels.cluster_name }} keep failing and are being retried"
           description: "`perdure invocations list --status backing-off` shows the errors. Check the systems that the failing steps call. Retries continue automatically."
+      - alert: PerdureInvocationsPaused
+        expr: sum by (cluster_name) (perdure_invocations_paused) > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} invocations in {{ $labels.cluster_name }} are paused until someone resumes them"
+          description: "`perdure invocations list --status paused` lists them. Fix the cause and run `perdure invocations resume ID`, or cancel them."
       - alert: PerdureSagaIncomplete
         expr: sum by (cluster_name) (increase(perdure_incomplete_sagas_total[1h])) > 0
         labels: { severity: warn }
@@ -118,7 +151,8 @@ groups:
           summary: "syncing the log of {{ $labels.node_name }} to disk takes {{ $value | humanizeDuration }}"
           description: "Each durable step waits for one or two syncs. Check the disk."
       - alert: PerdureCommitSlow
-        expr: perdure_log_commit_seconds{quantile="0.9"} > 0.5
+        # Quantiles don't age on a quiet node. If a tenth of the recent commits are that slow too, their mean exceeds 0.05.
+        expr: perdure_log_commit_seconds{quantile="0.9"} > 0.5 and ignoring (quantile) rate(perdure_log_commit_seconds_sum[5m]) / rate(perdure_log_commit_seconds_count[5m]) > 0.05
         for: 10m
         labels: { severity: warn }
         annotations:
@@ -317,7 +351,8 @@ groups:
           summary: "{{ $labels.node }} is {{ $value }} records behind in partition {{ $labels.partition }}"
           description: "A failover to this node would take longer. Check its CPU and disk."
       - alert: PerdureLeadersKeepChanging
-        expr: changes(perdure_cluster_partition_epoch[10m]) > 10
+        # Each scrape shows at most one change, and Prometheus scrapes once a minute by default.
+        expr: changes(perdure_cluster_partition_epoch[15m]) > 10
         labels: { severity: warn }
         annotations:
           summary: "partition {{ $labels.partition }} keeps changing its leader or the nodes that store its log"
