@@ -32,6 +32,7 @@ from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.process_stats import read_process
 from perdure.admin.metrics.stale_series import without_removed
 from perdure.admin.sql.query_service import QueryLimits, QueryService
+from perdure.node.partition.outcome_counts import OutcomeCounts
 from perdure.node.partition.pool_statistics import read_pools
 from perdure.node.registry.versions import count_workers
 from perdure.node.webhooks.statistics import WebhookStatistics
@@ -117,6 +118,7 @@ class Administration:
                 received=node.webhooks.receiver.outcomes,
             ),
             snapshots=node.snapshotter.statistics() if node.snapshotter is not None else None,
+            outcomes=self._count_outcomes(),
             coalesced_calls=node.activity.coalesced_calls,
             coalesced_runs=node.activity.coalesced_runs,
             flagged_runs=node.activity.flagged_runs,
@@ -159,6 +161,20 @@ class Administration:
 
         return readiness_blockers(cluster.status, self._target_lsns)
 
+    def _count_outcomes(self) -> dict[tuple[str, str], OutcomeCounts]:
+        """Returns the counts of finished invocations, with zeros for handlers that have none.
+
+        Prometheus's ``increase`` would miss the first value of a series that doesn't start at 0.
+        """
+        registry, zeros = self._node.registry.registry, OutcomeCounts()
+        registered = {
+            (service, handler): zeros
+            for service, deployment in registry.latest.items()
+            for handler in registry.deployments[deployment].services[service].handlers
+        }
+        # The counts are copied, because a thread renders them while invocations keep ending.
+        return registered | {key: each.copy() for key, each in self._node.activity.outcomes.items()}
+
     def _count_processes(self) -> dict[str, int]:
         """Returns how many workers are accepting new calls, keyed by service name.
 
@@ -176,7 +192,8 @@ class Administration:
         return {service: waiting[service] for service in self._count_processes()}
 
     def _read_handlers(self) -> HandlerFindings:
-        invokers = [local.leader.invoker for local in self._node.runtime.partitions]
+        leaders = [local.leader for local in self._node.runtime.partitions]
+        invokers = [leader.invoker for leader in leaders]
         sessions = [session for invoker in invokers for session in invoker.sessions()]
         waits = (wait for invoker in invokers for wait in invoker.missing_hosts())
         return HandlerFindings(
@@ -186,6 +203,7 @@ class Administration:
             checks=self._checks.reports(),
             pauses=self._node.rule_store.ruleset.pauses,
             stalls=self._stall_watch.stalls,
+            paused_invocations=sum(leader.count_paused() for leader in leaders),
         )
 
     async def aclose(self) -> None:

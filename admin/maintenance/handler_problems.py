@@ -83,6 +83,8 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     stalls: tuple[Stall, ...] = ()
     # The number of waiting invocations by service. Counted only while a service has no worker.
     waiting: dict[str, int] = {}
+    # The paused invocations in the partitions that this node leads, for any kind of deployment.
+    paused_invocations: int = 0
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -138,7 +140,7 @@ def pause_problems(findings: HandlerFindings) -> Iterator[Problem]:
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     """Yields warnings about services without a worker, and invocations that no worker can run.
 
-    ``name`` is the name of the reporting node.
+    Paused invocations get a note. ``name`` is the name of the reporting node.
     """
     absent = sorted(service for service, count in findings.processes.items() if not count)
     if needed := [service for service in absent if findings.waiting.get(service)]:
@@ -153,6 +155,17 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     for report in findings.checks:
         yield from check_problems(report, name, stuck)
     yield from map(_of_incompatibility, findings.incompatibilities)
+    if findings.paused_invocations:
+        yield _of_paused(findings.paused_invocations, name)
+
+
+def _of_paused(count: int, name: str) -> Problem:
+    # An invocation may stay paused for days, and a warning would hide new ones for that long.
+    return Problem(
+        Severity.NOTE,
+        f"{'1 invocation is' if count == 1 else f'{count} invocations are'} paused on {name}",
+        "list them with `perdure invocations list --status paused`, then resume or cancel them",
+    )
 
 
 def _of_absent(services: list[str], name: str, effect: str) -> Problem:

@@ -73,6 +73,12 @@ def _responses_by_status(node: NodeStatistics) -> Series:
             yield ("http", str(status), partition), count
 
 
+def _invocations_by_outcome(node: NodeStatistics) -> Series:
+    for (service, handler), outcomes in node.outcomes.items():
+        for outcome, count in outcomes.counts.items():
+            yield (service, handler, outcome), count
+
+
 def _nodes_by_state(node: NodeStatistics) -> Series:
     counts = count_node_states(node.cluster) if node.cluster is not None else {NodeState.ALIVE: 1}
     return ((state.value, counts.get(state, 0)) for state in NodeState)
@@ -124,7 +130,9 @@ _RUNTIME: tuple[Row[NodeStatistics], ...] = (
     counter(
         "restate_invoker_invocation_tasks_total",
         "Attempts. Each is counted as `started`, and again with its outcome: `completed`, "
-        "`suspended` or `failed`. `transient` is true for failures that are retried.",
+        "`suspended` or `failed`. `transient` is true for failures that are retried. An attempt "
+        "in which the handler returns an error is `completed`, so use `perdure_invocations_total` "
+        "to count failed invocations.",
         _attempts_by_status,
         "status",
         "transient",
@@ -204,6 +212,27 @@ _PORTS: tuple[Row[PortStatistics], ...] = (
         "Requests with invalid credentials: unknown or expired API keys, and invalid tokens.",
         lambda p: p.refused,
         "port",
+    ),
+)
+
+_INVOCATIONS: tuple[Row[NodeStatistics], ...] = (
+    counter(
+        "perdure_invocations_total",
+        "Finished invocations: `succeeded`, `rejected` with a 4xx error, `failed` with any other "
+        "error, `timed_out` at their deadline, `canceled` or `killed`. Starts at 0 for each "
+        "registered handler. Counted by the partition's leader, so use the sum over all nodes.",
+        _invocations_by_outcome,
+        "service",
+        "handler",
+        "outcome",
+    ),
+    counter(
+        "perdure_invocation_seconds_total",
+        "Total duration of the invocations in `perdure_invocations_total`, from when each was due "
+        "until it finished. Includes time spent queued, suspended or paused.",
+        lambda n: ((key, each.duration_ms / 1000) for key, each in n.outcomes.items()),
+        "service",
+        "handler",
     ),
 )
 
@@ -356,6 +385,7 @@ _SCHEDULES: tuple[Row[ScheduleStatistics], ...] = (
 METRICS: tuple[Metric, ...] = (
     *metrics_of(_BUILD_AND_INGRESS),
     *stream_metrics.METRICS,
+    *metrics_of(_INVOCATIONS),
     *metrics_of(_RUNTIME),
     *metrics_of(node_metrics.NODE),
     *metrics_of(node_metrics.PARTITION),
@@ -381,6 +411,7 @@ def collect(node: NodeStatistics) -> Iterator[Sample]:
     runtime = node.runtime
     yield from sample_rows(_BUILD_AND_INGRESS, node)
     yield from collect_streams(node.ingress)
+    yield from sample_rows(_INVOCATIONS, node)
     yield from sample_rows(_RUNTIME, node)
     yield from sample_rows(node_metrics.NODE, node)
     yield from sample_each(node_metrics.PARTITION, runtime.partitions, lambda p: str(p.partition))

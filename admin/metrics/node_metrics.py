@@ -117,7 +117,8 @@ NODE: tuple[Row[NodeStatistics], ...] = (
     ),
     gauge(
         "perdure_wal_sync_seconds",
-        "Moving average of the disk sync duration.",
+        "Mean duration of the disk syncs that finished in the last 30 to 60 seconds, or 0 if there "
+        "were none.",
         lambda n: n.runtime.writer.sync_ms / 1000,
     ),
     gauge(
@@ -442,6 +443,13 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
         "perdure_partition_timer_delay_seconds",
         "Delay of the oldest timer that is due but has not fired yet.",
         lambda p: p.leader.timer_delay_ms / 1000,
+        "partition",
+    ),
+    gauge(
+        "perdure_invocations_paused",
+        "Invocations that are paused, whether by an operator or after a failure. Only the "
+        "partition's leader reports them, so use the sum over all nodes.",
+        lambda p: p.leader.paused,
         "partition",
     ),
     gauge(

@@ -12,6 +12,7 @@ from perdure.admin.metrics.process_stats import ProcessStatistics
 from perdure.admin.sql.query_service import QueryStatistics
 from perdure.node.access.authenticator import PortStatistics
 from perdure.node.ingress.request_stats import IngressStatistics
+from perdure.node.partition.outcome_counts import OutcomeCounts
 from perdure.node.partition.pool_statistics import PoolStatistics
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.snapshots.status import SnapshotStatistics
@@ -44,6 +45,8 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     cluster: ClusterStatistics | None = None
     problems: tuple[Problem, ...] = ()
     pools: tuple[PoolStatistics, ...] = ()
+    # Finished invocations, keyed by service and handler.
+    outcomes: Mapping[tuple[str, str], OutcomeCounts] = {}
     # Calls rejected because a queue was full, keyed by the rule's pattern.
     rejected_calls: Mapping[str, int] = {}
     # Debounced or batched calls and the resulting runs, keyed by ``Service/handler``.

@@ -39,7 +39,9 @@ The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
   keep up with its load.
 - `perdure_invoker_held_back` and `perdure_invoker_queued` grow when services receive more calls
   than they can process.
-- `restate_invoker_invocation_tasks_total{{status="failed"}}` shows which services are failing.
+- `perdure_invocations_total{{outcome=~"failed|timed_out"}}` shows which handlers are failing. The
+  hourly statistics count the same invocations, but their failures also include `rejected`.
+- `perdure_invocations_paused` counts the invocations that won't continue until they are resumed.
 - If you use snapshots, `perdure_snapshots_is_sound` must be 1. `perdure_snapshots_set_lag_seconds`
   should barely exceed `snapshots.interval`. With continuous backup, watch
   `perdure_snapshots_backup_lag_seconds` instead, which should stay within a few seconds.

@@ -49,6 +49,7 @@ def without_removed(
                 parked=_named(sources.parked, ruleset.subscriptions),
             ),
         ),
+        outcomes={key: each for key, each in node.outcomes.items() if has_service(key[0])},
         coalesced_calls=of_handlers(node.coalesced_calls),
         coalesced_runs=of_handlers(node.coalesced_runs),
     )

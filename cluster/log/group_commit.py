@@ -49,6 +49,8 @@ _SYNC_SHARE_MAX = 0.4
 _INTERVAL_MS_MAX = 100.0
 # Samples are capped, because an occasional tenfold outlier doesn't predict the next sync.
 _SAMPLE_MS_MAX = 4 * WAL_INLINE_SYNC_MS_MAX
+# The reported sync time covers the current period of this length and the previous one.
+_REPORT_PERIOD_S = 30.0
 
 
 class _Staged(msgspec.Struct, frozen=True):
@@ -57,8 +59,41 @@ class _Staged(msgspec.Struct, frozen=True):
     on_durable: Callable[[], None] | None
 
 
+class _RecentSyncs:
+    """Measures the mean duration of recent syncs, for monitoring.
+
+    Samples expire with time. Otherwise, one slow sync would be reported for as long as the node
+    stays idle.
+    """
+
+    __slots__ = ("_count", "_ends_at", "_previous", "_total_ms")
+
+    def __init__(self, now: float) -> None:
+        self._ends_at = now + _REPORT_PERIOD_S
+        self._count, self._total_ms = 0, 0.0
+        self._previous = 0, 0.0
+
+    def add(self, now: float, elapsed_ms: float) -> None:
+        if now >= self._ends_at:
+            self._advance(now)
+        self._count += 1
+        self._total_ms += elapsed_ms
+
+    def mean_ms(self, now: float) -> float:
+        if now >= self._ends_at:
+            self._advance(now)
+        count, total_ms = self._previous
+        return (total_ms + self._total_ms) / max(count + self._count, 1)
+
+    def _advance(self, now: float) -> None:
+        skipped = (now - self._ends_at) // _REPORT_PERIOD_S
+        self._previous = (0, 0.0) if skipped else (self._count, self._total_ms)
+        self._count, self._total_ms = 0, 0.0
+        self._ends_at += (skipped + 1) * _REPORT_PERIOD_S
+
+
 class WalWriterStatistics(msgspec.Struct, frozen=True):
-    """Group commit statistics. ``sync_ms`` is a moving average with outliers capped."""
+    """Group commit statistics. ``sync_ms`` is the mean of recent syncs, or 0 without any."""
 
     staged_bytes: int
     groups: int
@@ -102,7 +137,8 @@ class WalWriter:
         self._mark_timer: asyncio.TimerHandle | None = None
         self._full_timer: asyncio.TimerHandle | None = None
         self._last_group_at = 0.0
-        self._sync_ms = 0.0
+        self._recent_syncs = _RecentSyncs(self._loop.time())
+        self._sync_ms = 0.0  # capped moving average, which decides where groups are written
         self._last_sync_ms = 0.0
         self._interval_ms = 0.0  # moving average of the time between groups
         self._groups = self._inline_groups = 0
@@ -163,8 +199,9 @@ class WalWriter:
         self._housekeeping.submit(self._wal.release_space, lambda _: None, self._on_spare_failed)
 
     def statistics(self) -> WalWriterStatistics:
+        sync_ms = self._recent_syncs.mean_ms(self._loop.time())
         return WalWriterStatistics(
-            self._staged_bytes, self._groups, self._inline_groups, self._sync_ms, self.is_full
+            self._staged_bytes, self._groups, self._inline_groups, sync_ms, self.is_full
         )
 
     def close(self) -> None:
@@ -260,10 +297,12 @@ class WalWriter:
         sample_ms = min(elapsed_ms, _SAMPLE_MS_MAX)
         self._sync_ms += (sample_ms - self._sync_ms) * (_SMOOTHING if self._groups else 1.0)
         self._groups += 1
-        passed_ms = min((self._loop.time() - self._last_group_at) * 1000, _INTERVAL_MS_MAX)
+        now = self._loop.time()
+        self._recent_syncs.add(now, elapsed_ms)
+        passed_ms = min((now - self._last_group_at) * 1000, _INTERVAL_MS_MAX)
         self._last_sync_ms = elapsed_ms
         self._interval_ms += (passed_ms - self._interval_ms) * _SMOOTHING
-        self._last_group_at = self._loop.time()
+        self._last_group_at = now
         self._is_marked = group[-1].frame.type == FrameType.MARK and all(
             item.frame.type == FrameType.MARK for item in group
         )

@@ -56,6 +56,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import is_new_line, pools_of
 from perdure.proto.frames import COMMAND_FIRST, NOTIFICATION_FIRST
 
+_PAUSED = Status.PAUSED  # Looking up an enum member is slow, and every call needs this one.
 _SCAN_COUNT = 1024
 
 
@@ -358,6 +359,8 @@ def update_indexes(
         store.statuses.delete(status_key(before, spec.created_at_ms, target))
     if after is not None:
         store.statuses.put(status_key(after, spec.created_at_ms, target), session)
+    if before is _PAUSED or after is _PAUSED:
+        store.paused_count += (after is _PAUSED) - (before is _PAUSED)
 
 
 def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Labels) -> Spec:

@@ -117,6 +117,8 @@ class PartitionStore(Layers):
     def __init__(self, env: KeyValueStore, fingerprint: bytes, partition: int) -> None:
         super().__init__(env)
         self._set_meta(read_meta(env, fingerprint, partition))
+        # Kept up to date by ``update_indexes``. It's only for monitoring, and isn't stored.
+        self.paused_count = self._count_stored(Status.PAUSED)
 
         self.invocations: Rows[Invocation] = Rows(self, TableId.INVOCATIONS, Invocation)
         self.statuses: Rows[int] = Rows(self, TableId.STATUSES, int)
@@ -188,6 +190,7 @@ class PartitionStore(Layers):
         opened = self.opened_meta
         self.active = Memtable(TABLE_COUNT)
         self._set_meta(Meta(STORE_FORMAT_OLDEST, opened.fingerprint, opened.partition, 0, 0, 0))
+        self.paused_count = 0
         self.ruleset.clear()
 
     def reload(self) -> None:
@@ -201,7 +204,13 @@ class PartitionStore(Layers):
         self._set_meta(
             read_meta(self.kv_store, self.opened_meta.fingerprint, self.opened_meta.partition)
         )
+        self.paused_count = self._count_stored(Status.PAUSED)
         self.ruleset.load()
+
+    def _count_stored(self, status: Status) -> int:
+        """Counts a status's entries in the ``statuses`` index, ignoring the memtables."""
+        prefix = bytes([TableId.STATUSES, status])
+        return sum(1 for _ in self.kv_store.scan(prefix, after_prefix(prefix)))
 
     def _set_meta(self, meta: Meta) -> None:
         self.opened_meta = meta

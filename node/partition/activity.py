@@ -1,6 +1,6 @@
 """Collects statistics and notifies the web UI of changes as partitions apply their logs."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from perdure.core.ids import InvocationId
@@ -36,6 +36,7 @@ from perdure.node.partition.invocation_phases import (
     time_spent,
     with_waits,
 )
+from perdure.node.partition.outcome_counts import OutcomeCounts
 from perdure.proto.step_reports import HANDLER
 
 # Reading a journal entry takes up to 6 us, and larger entries count as several. With this pause per
@@ -53,6 +54,8 @@ class Activity:
     def __init__(self, now_ms: int = 0) -> None:
         self.history = InvocationHistory(now_ms)
         self.change_feed = ChangeFeed()
+        # Keyed by service and handler.
+        self.outcomes: defaultdict[tuple[str, str], OutcomeCounts] = defaultdict(OutcomeCounts)
         self.hook_events: Counter[tuple[str, str]] = Counter()
         self.rejected_calls: Counter[str] = Counter()  # keyed by rule pattern
         # The number of coalesced runs and of the calls in them, keyed by ``Service/handler``.
@@ -93,6 +96,7 @@ class Activity:
 
     def _add_to_history(self, store: PartitionStore, action: InvocationEnded) -> None:
         ended = _ended(store, action)
+        self.outcomes[ended.service, ended.handler].add(action)
         handler = self.history.add(ended)
         if handler.is_sample_due(ended.at_ms):
             row = store.invocations.get(action.id)

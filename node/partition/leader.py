@@ -112,6 +112,7 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
         outbox_sent: Messages sent during this node's latest term, including resends.
         overdue_timers: An estimate of the timers that are due but haven't fired yet.
         timer_delay_ms: How overdue the oldest unfired timer is.
+        paused: Paused invocations, or 0 on a follower.
     """
 
     is_leading: bool
@@ -123,6 +124,7 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
     invoker: InvokerStatistics
     overdue_timers: int = 0
     timer_delay_ms: int = 0
+    paused: int = 0
 
 
 class Leader:
@@ -554,7 +556,12 @@ class Leader:
             self.invoker.statistics(),
             self.timers.count_overdue(),
             self.timers.delay_ms(),
+            self.count_paused(),
         )
+
+    def count_paused(self) -> int:
+        """Returns the number of paused invocations, or 0 on a follower."""
+        return self._processor.store.paused_count if self._is_leading else 0
 
     def waiting(self) -> int:
         """Returns the number of invocations that have a caller waiting for their result."""

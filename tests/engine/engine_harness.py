@@ -459,6 +459,7 @@ def check_indexes(store: PartitionStore) -> None:
         assert store.invoked.read(handler, (0, InvocationId(b"")), 100_000) == sorted(positions)
         assert store.invoked.count(handler) == len(positions)
     assert dict(store.statuses.scan(b"", 100_000)) == statuses
+    assert store.paused_count == sum(key[0] == Status.PAUSED for key in statuses)
     assert dict(store.outcomes.scan(b"", 100_000)) == outcomes
     assert dict(store.targets.scan(b"", 100_000)) == targets
     for key in store.timers.earliest(100_000):
