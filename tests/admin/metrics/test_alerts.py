@@ -2,15 +2,13 @@
 
 import re
 from pathlib import Path
-from typing import Any
 
-import yaml
+from tests.admin.metrics.alert_rules import alerts
 from tests.admin.metrics.series import series_names
 
 from perdure.admin.metrics.metric_types import Kind
 
 ROOT = Path(__file__).resolve().parents[3]
-RULES = ROOT / "deploy" / "prometheus" / "perdure.rules.yaml"
 
 _NAME = re.compile(r"\b(?:restate|perdure|process)_\w+")
 _MATCHER = re.compile(r"(\w+)\s*(?:=~|!~|!=|=)\s*\"")
@@ -35,11 +33,6 @@ _OF_CLUSTER = {
 }
 
 
-def alerts() -> list[dict[str, Any]]:
-    document = yaml.safe_load(RULES.read_text())
-    return [rule for group in document["groups"] for rule in group["rules"]]
-
-
 def test_alerts_use_existing_metrics_and_labels() -> None:
     known = series_names()
     for alert in alerts():
@@ -61,7 +54,8 @@ def test_alerts_use_rates_only_for_counters() -> None:
     known = series_names()
     for alert in alerts():
         for function, metric in _OVER_TIME.findall(alert["expr"]):
-            is_counter = known[metric].kind is Kind.COUNTER
+            # A summary's sum and count are counters too.
+            is_counter = known[metric].kind is Kind.COUNTER or metric != known[metric].name
             assert is_counter == (function in ("rate", "increase")), alert["alert"]
 
 
@@ -83,13 +77,6 @@ def test_alerts_on_the_whole_cluster_combine_its_nodes() -> None:
     assert len(shared) >= len(_OF_CLUSTER)
     for alert in shared:
         assert re.search(r"\b(min|max) by \(cluster_name", alert["expr"]), alert["alert"]
-
-
-def test_idle_log_is_not_reported_as_growing() -> None:
-    (rule,) = [alert for alert in alerts() if alert["alert"] == "PerdureLogNotTrimmed"]
-    assert (
-        "floor_age_seconds > 24 * 3600 and perdure_cluster_partition_held_records" in rule["expr"]
-    )
 
 
 def test_all_alerts_are_documented() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.admin.metrics.alert_rules import alerts
 from tests.admin.metrics.series import series_names
 
 from perdure.admin.metrics.metric_types import Kind
@@ -64,6 +65,15 @@ def test_dashboard_variables_use_existing_metrics(name: str) -> None:
     assert len(queries) == 2
     for query in queries:
         assert set(_NAME.findall(query)) <= set(series_names())
+
+
+def test_dashboard_leads_with_the_failures_that_the_alert_counts() -> None:
+    charts = [panel for panel in load("perdure.json")["panels"] if "targets" in panel]
+    first = min(charts, key=lambda panel: (panel["gridPos"]["y"], panel["gridPos"]["x"]))
+    (rule,) = [alert for alert in alerts() if alert["alert"] == "PerdureFailureRateHigh"]
+    outcomes = re.compile(r'outcome=~"[^"]*"')
+    assert first["title"] == "Failure rate"
+    assert {*outcomes.findall(first["targets"][0]["expr"])} == {*outcomes.findall(rule["expr"])}
 
 
 def test_dashboards_have_unique_names() -> None:

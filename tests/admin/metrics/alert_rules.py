@@ -1,0 +1,15 @@
+"""The bundled Prometheus alert rules."""
+
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+RULES = Path(__file__).resolve().parents[3] / "deploy" / "prometheus" / "perdure.rules.yaml"
+
+
+@cache
+def alerts() -> list[dict[str, Any]]:
+    document = yaml.safe_load(RULES.read_text())
+    return [rule for group in document["groups"] for rule in group["rules"]]
