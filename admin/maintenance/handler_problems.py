@@ -161,9 +161,10 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
 
 def _of_paused(count: int, name: str) -> Problem:
     # An invocation may stay paused for days, and a warning would hide new ones for that long.
+    # The node's name comes first, since `merge_reports` would merge equal counts "on" two nodes.
     return Problem(
         Severity.NOTE,
-        f"{'1 invocation is' if count == 1 else f'{count} invocations are'} paused on {name}",
+        f"{name} has {count} paused invocation{'s' * (count != 1)}",
         "list them with `perdure invocations list --status paused`, then resume or cancel them",
     )
 

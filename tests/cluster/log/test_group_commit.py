@@ -123,6 +123,41 @@ def test_single_slow_sync_stays_inline() -> None:
     _run(body)
 
 
+async def _sync_for(harness: LogServerHarness, number: int, sync_ms: float) -> None:
+    harness.sync_ms = sync_ms
+    harness.writer.stage(store(number, b"x"), None)
+    await harness.sync()
+
+
+@pytest.mark.parametrize("sync_ms", [0.25, 600.0])
+def test_reported_sync_time_is_measured(sync_ms: float) -> None:
+    async def body(harness: LogServerHarness) -> None:
+        for number in range(12):
+            await _sync_for(harness, number, sync_ms)
+            await asyncio.sleep(25)
+            assert harness.writer.statistics().sync_ms == pytest.approx(sync_ms)
+
+    _run(body)
+
+
+@pytest.mark.parametrize("is_scraped", [True, False])
+def test_slow_sync_is_forgotten_after_an_idle_minute(is_scraped: bool) -> None:
+    async def body(harness: LogServerHarness) -> None:
+        await _sync_for(harness, 0, 5000.0)
+        assert harness.writer.statistics().sync_ms == pytest.approx(5000.0)
+        harness.sync_ms = 0.0
+        for _ in range(61):
+            await asyncio.sleep(1)
+            await harness.sync()
+            if is_scraped:
+                harness.writer.statistics()
+        assert harness.writer.statistics().sync_ms == 0
+        await _sync_for(harness, 1, 1.0)
+        assert harness.writer.statistics().sync_ms == pytest.approx(1.0)
+
+    _run(body)
+
+
 @pytest.mark.parametrize(("pause_ms", "is_inline"), [(20, True), (2, False)])
 def test_slow_but_rare_syncs_stay_inline(pause_ms: int, is_inline: bool) -> None:
     async def body(harness: LogServerHarness) -> None:
