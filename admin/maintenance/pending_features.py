@@ -60,6 +60,7 @@ FEATURES = {
     12: (
         "continuing from a failure under the same ID",
         "archived failures",
+        "statistics for 7 and 30 days",
     ),
 }
 """The user-facing names of the features that each apply version introduced."""
