@@ -15,7 +15,7 @@ from tests.support.guides import find_block
 
 @pytest.mark.long
 def test_page_works_as_written(tmp_path):
-    texts = ("propagate(", "def test_tenant", "sentry_sdk", "prometheus_client", "require_tenant")
+    texts = ("propagate(", "def test_tenant", "sentry_sdk", "import Counter", "require_tenant")
     (tmp_path / "shop.py").write_text(
         "\n".join(find_block("middleware.md", each) for each in texts)
     )
