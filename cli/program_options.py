@@ -10,16 +10,14 @@ import click
 
 from perdure.cli.completion import complete_file
 from perdure.cli.output import print_message, style
+from perdure.cli.worker_output import log_output
 from perdure.core.limits import HANDLER_PROCESSES_MAX
 from perdure.core.processes.memory import parse_memory
 from perdure.core.processes.worker_options import WorkerOptions
-from perdure.core.structured_logging import logger
 from perdure.node.config.enums import LogFormat
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
 from perdure.server.local_workers import HandlerOptions
-
-log = logger("handlers")
 
 
 def _check_grace(_: click.Context, __: click.Parameter, seconds: float | None) -> float | None:
@@ -136,10 +134,11 @@ def _options(
     loaded: ResolvedConfig, program: str, count: int | None, worker: WorkerOptions, replaces: bool
 ) -> HandlerOptions:
     is_announced, is_read_only = False, loaded.config.read_only
+    is_json = loaded.config.log_format is LogFormat.JSON
 
     def on_connected(services: Sequence[str]) -> None:
         nonlocal is_announced
-        if not is_announced and loaded.config.log_format is not LogFormat.JSON:
+        if not is_announced and not is_json:
             is_announced = True
             outcome = "can't be called while read-only" if is_read_only else "can be called"
             colour = "yellow" if is_read_only else "green"
@@ -147,19 +146,16 @@ def _options(
 
     def show(process: str, lines: list[bytes]) -> None:
         texts = [line.decode(errors="replace") for line in lines]
-        if loaded.config.log_format is LogFormat.JSON:
-            for text in texts:
-                log.report("handlers.output", process=process, text=text)
-        else:
-            prefix = "" if options.process_count == 1 else f"{process} | "
-            print("".join(f"{prefix}{text}\n" for text in texts), end="", file=sys.stderr)
+        prefix = "" if options.process_count == 1 else f"{process} | "
+        print("".join(f"{prefix}{text}\n" for text in texts), end="", file=sys.stderr)
 
     options = HandlerOptions(
         program=program,
         count=count,
         worker=worker,
         replaces=replaces,
-        show=show,
+        show=log_output if is_json else show,
+        wants_frames=is_json,
         on_connected=on_connected,
     )
     return options

@@ -46,8 +46,18 @@ class EventLogger:
 
     def report(self, event: str, **fields: object) -> None:
         """Logs an event that an operator has requested, regardless of the configured level."""
+        self._force(logging.INFO, event, fields)
+
+    def relay(self, event: str, level: int, **fields: object) -> None:
+        """Logs another program's output at its own level, regardless of the configured level.
+
+        Fields that are None are omitted.
+        """
+        self._force(level, event, {name: each for name, each in fields.items() if each is not None})
+
+    def _force(self, level: int, event: str, fields: dict[str, object]) -> None:
         record = self._logger.makeRecord(
-            self._logger.name, logging.INFO, "", 0, event, (), None, extra={"fields": fields}
+            self._logger.name, level, "", 0, event, (), None, extra={"fields": fields}
         )
         self._logger.handle(record)
 

@@ -15,6 +15,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
 from perdure.core.processes import hash_seed
+from perdure.core.processes.record_frames import request_frames
 from perdure.core.processes.worker_group import WorkerGroup
 from perdure.core.processes.worker_options import WorkerOptions
 from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
@@ -43,6 +44,8 @@ class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
     # Whether to stop with ``ProgramNeverLoaded``, rather than keep restarting the workers.
     must_load: bool = False
     show: Show
+    # Whether ``show`` expects log records in frames. See ``record_frames``.
+    wants_frames: bool = False
     # Called with the program's service names once they are ready for calls.
     on_connected: Callable[[Sequence[str]], None]
 
@@ -115,7 +118,7 @@ def start_local_workers(
         options.worker.grace_s,
         clock,
         outputs={1: options.show, 2: options.show},
-        env={"PYTHONUNBUFFERED": "1"},
+        env={"PYTHONUNBUFFERED": "1", **(request_frames() if options.wants_frames else {})},
     )
     programs = node.programs.processes
 

@@ -48,6 +48,8 @@ log = structured_logging.logger("config")
 # settings, the previous process shuts down gracefully within this time.
 LOCK_TIMEOUT_MS = 90_000
 
+_TRACING_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
+
 
 def serve(
     loaded: ResolvedConfig,
@@ -221,6 +223,11 @@ def _log_configuration(loaded: ResolvedConfig) -> None:
             "set bind-ip to '*' and ingress.access to 'closed'"
         )
         log.warning("config.port.loopback", address=str(address), advice=advice)
+    variable = next(filter(os.environ.get, _TRACING_VARIABLES), None)
+    if variable is not None and loaded.config.tracing_endpoint is None:
+        # This is no warning, because the variable may be meant for the program.
+        advice = "the node exports no traces of its own: to enable them, set tracing-endpoint"
+        log.info("traces.disabled", variable=variable, advice=advice)
 
 
 def emit_ready(info: ReadyInfo) -> None:

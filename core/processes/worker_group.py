@@ -198,7 +198,7 @@ class WorkerGroup:
         if report is Report.REPLACE and worker not in self._recyclers and not self._is_stopping:
             self._recyclers[worker] = asyncio.create_task(self._recycle(worker, text))
         elif report is Report.STOPPED:  # a thread that never ends would keep the process alive
-            _kill_after(worker, limits.HANDLER_EXIT_MS / 1000)
+            worker.kill_after(limits.HANDLER_EXIT_MS / 1000)
         self._notify()
 
     def _notify(self) -> None:
@@ -208,7 +208,7 @@ class WorkerGroup:
     def _terminate(self, worker: WorkerProcess) -> None:
         worker.child.signal(signal.SIGTERM)
         grace_s = self._grace_s if worker.services is not None else 0
-        _kill_after(worker, grace_s + limits.HANDLER_EXIT_MS / 1000)
+        worker.kill_after(grace_s + limits.HANDLER_EXIT_MS / 1000)
 
     # --- Graceful replacement ---------------------------------------------------------------------
 
@@ -289,8 +289,3 @@ class WorkerGroup:
 
 async def _no_variables() -> Mapping[str, str]:
     return {}
-
-
-def _kill_after(worker: WorkerProcess, delay_s: float) -> None:
-    """Kills a worker if it is still running after the delay."""
-    asyncio.get_running_loop().call_later(delay_s, worker.child.kill)

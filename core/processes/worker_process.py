@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 
 from perdure.core.limits import KIB
 from perdure.core.processes.child_process import Child, describe_exit, fork_child, start_child
+from perdure.core.processes.record_frames import bind_to_pipe, decode_line
 from perdure.core.processes.supervisor_link import CONNECTION, DRAIN, PING, Report
 from perdure.core.structured_logging import logger
 
@@ -55,6 +56,8 @@ class WorkerProcess:
         self.connection_count = 0
         self.on_report: Callable[[Report, str], None] = lambda _, __: None
         self.was_frozen = False  # True if the worker was killed for missing pings.
+        self._has_stopped = False  # It has reported that it is about to exit.
+        self._is_overdue = False  # It has been killed for not exiting in time.
         self._frozen_ms_max = 0
         self._ping_age_ms: int | None = None  # None once the last ping has been answered
         self._last_lines = deque[bytes](maxlen=_LAST_LINES)
@@ -100,7 +103,7 @@ class WorkerProcess:
                 stdin=None if shares_stdin else subprocess.DEVNULL,
                 stdout=self._streams.get(1),
                 stderr=self._streams.get(2),
-                env=env,
+                env=bind_to_pipe(env, self._streams.get(2)),
             )
             on_failure.pop_all()
 
@@ -144,6 +147,22 @@ class WorkerProcess:
             with suppress(OSError):
                 self._channel.shutdown(socket.SHUT_WR)
 
+    def kill_after(self, delay_s: float) -> None:
+        """Kills the worker if it is still running after the delay, and logs why."""
+        asyncio.get_running_loop().call_later(delay_s, self._kill_overdue)
+
+    def _kill_overdue(self) -> None:
+        if self.child.exit_code is not None or self._is_overdue:
+            return
+        self._is_overdue = True
+        reason = (
+            "it finished its work, but a thread or an exit handler kept it from exiting"
+            if self._has_stopped
+            else "it was still running after its grace period"
+        )
+        log.warning("handlers.killed", process=self.name, pid=self.child.pid, reason=reason)
+        self.child.kill()
+
     def give(self, connection: socket.socket) -> bool:
         """Passes a connection to the worker. Returns False if it can't take one now.
 
@@ -162,7 +181,9 @@ class WorkerProcess:
         """Returns why the worker has failed, or an empty string if it hasn't."""
         if self.problem or self.child.exit_code is None:
             return self.problem
-        lines = [line.decode(errors="replace") for line in self._last_lines]
+        outputs = (each for line in self._last_lines for each in decode_line(line))
+        texts = ("\n".join(filter(None, (each.text, each.exception))) for each in outputs)
+        lines = [line for text in texts for line in text.split("\n")][-_LAST_LINES:]
         return "\n".join([*lines, f"the worker exited ({describe_exit(self.child.exit_code)})"])
 
     async def _ping(self) -> None:
@@ -218,6 +239,7 @@ class WorkerProcess:
             elif report is Report.DISCONNECTED:
                 self.is_connected = False
             elif report is Report.STOPPED:  # it answers no more pings
+                self._has_stopped = True
                 self._frozen_ms_max, self._ping_age_ms = 0, None
             elif report is Report.PROBLEM and self.services is None:
                 self.problem = text

@@ -92,7 +92,7 @@ class IsolatedWorkers:
             elif report is Report.REPLACE:
                 worker.drain()
             elif report is Report.STOPPED:  # a stuck thread could keep the process alive
-                loop.call_later(limits.HANDLER_EXIT_MS / 1000, worker.child.kill)
+                worker.kill_after(limits.HANDLER_EXIT_MS / 1000)
 
         worker.on_report = on_report
         code = await worker.watch()

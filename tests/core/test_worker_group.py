@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import logging
 import signal
 import socket
 import sys
@@ -13,6 +14,7 @@ import pytest
 from perdure.core import limits
 from perdure.core.clock import SystemClock
 from perdure.core.processes import worker_process
+from perdure.core.processes.record_frames import request_frames
 from perdure.core.processes.supervisor_link import request_replacement
 from perdure.core.processes.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
 from perdure.core.processes.worker_process import WorkerFailed
@@ -39,7 +41,8 @@ async def main():
     await link.draining.wait()
     while os.path.exists("busy"):
         await asyncio.sleep(0.01)
-    threading.Thread(target=threading.Event().wait).start()  # it never ends
+    if not os.path.exists("tidy"):
+        threading.Thread(target=threading.Event().wait).start()  # it never ends
     link.close()
 
 asyncio.run(main())
@@ -91,6 +94,57 @@ def test_frozen_worker_is_reported_and_replaced(
         assert "SIGKILL" in group.last_failure
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("has_thread", [True, False])
+def test_worker_that_a_thread_keeps_alive_is_logged_when_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_thread: bool
+) -> None:
+    records = list[logging.LogRecord]()
+    monkeypatch.setattr(logging.getLogger("perdure.handlers"), "handle", records.append)
+    if not has_thread:
+        (tmp_path / "tidy").touch()
+
+    async def scenario(group: WorkerGroup, _: list[bytes]) -> None:
+        (old,) = group.serving
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "HANDLER_EXIT_MS", 50 if has_thread else 60_000)
+            await group.reload(60)
+            await group.wait_until(lambda: old not in group.workers)
+        old.kill_after(0)  # a timer that outlives the worker
+        await group.stop()  # the new worker ignores SIGTERM
+        killed = [vars(each)["fields"] for each in records if each.msg == "handlers.killed"]
+        assert [each["pid"] == old.child.pid for each in killed] == [True] * has_thread + [False]
+        assert ("a thread" in killed[0]["reason"]) is has_thread
+        assert "grace period" in killed[-1]["reason"]
+
+    run(tmp_path, scenario)
+
+
+LOGGING_WORKER = """
+import logging, subprocess, sys
+from perdure.sdk.runtime.default_logging import frame_default_logging
+
+frame_default_logging()
+logging.error("no database", exc_info=KeyError("url"))
+if sys.argv[1] != "child":
+    child = subprocess.run([*sys.orig_argv[:3], "child"], stderr=subprocess.PIPE)
+    print("captured", child.stderr, file=sys.stderr)
+"""
+
+
+def test_frames_reach_neither_failure_descriptions_nor_other_pipes() -> None:
+    lines = list[bytes]()
+    worker = worker_process.WorkerProcess("handlers-1", {2: lambda _, new: lines.extend(new)})
+    worker.spawn([sys.executable, "-c", LOGGING_WORKER], request_frames())
+    asyncio.run(worker.watch())
+    assert len(lines) == 2
+    assert worker.describe_failure().splitlines() == [
+        "ERROR:root:no database",
+        "KeyError: 'url'",
+        "captured " + repr(b"ERROR:root:no database\nKeyError: 'url'\n"),
+        "the worker exited (exit code 0)",
+    ]
 
 
 def test_start_is_retried_after_a_shortage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,11 +8,13 @@ from typing import NamedTuple
 from tests.support.syntax import nodes
 from tools.repository import PACKAGES, ROOT
 
-# ``report`` writes events that an operator has asked for.
+# ``report`` writes events that an operator has asked for. ``relay`` writes a program's output,
+# which is at the level ``info`` unless it has its own.
 _LEVELS = {
     "debug": "debug",
     "info": "info",
     "report": "info",
+    "relay": "info",
     "warning": "warning",
     "error": "error",
 }

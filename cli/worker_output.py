@@ -1,0 +1,91 @@
+"""Turns the output of a node's workers into events, for ``log-format = "json"``."""
+
+import json
+import logging
+import math
+from typing import Any
+
+from perdure.core.processes.record_frames import decode_line
+from perdure.core.structured_logging import logger
+
+log = logger("handlers")
+
+# An object that is nested more deeply is logged only as text, since log collectors may reject it.
+DATA_DEPTH_MAX = 32
+
+# The keys of structlog, python-json-logger, Google Cloud Logging and the Elastic Common Schema.
+_LEVEL_KEYS = ("level", "levelname", "severity", "log.level")
+_NODE_LEVELS = (logging.ERROR, logging.WARNING, logging.INFO, logging.DEBUG)
+_LEVELS = {
+    **dict.fromkeys(("debug", "trace", "10"), logging.DEBUG),
+    **dict.fromkeys(("info", "20"), logging.INFO),
+    **dict.fromkeys(("warning", "warn", "30"), logging.WARNING),
+    **dict.fromkeys(("error", "exception", "critical", "fatal", "40", "50"), logging.ERROR),
+}
+
+
+def log_output(process: str, lines: list[bytes]) -> None:
+    """Logs an event for each log record and each printed line, whatever the node's log level."""
+    for line in lines:
+        for text, level, exception in decode_line(line):
+            document = _parse_object(text)
+            try:
+                data = _make_portable(document, DATA_DEPTH_MAX)
+            except RecursionError:
+                data = None
+            log.relay(
+                "handlers.output",
+                _find_level(document or {}) if level is None else _round_level(level),
+                process=process,
+                text=_escape_surrogates(text),
+                data=data,
+                exception=_escape_surrogates(exception) or None,
+            )
+
+
+def _parse_object(text: str) -> dict[str, Any] | None:
+    if not text.lstrip().startswith("{"):
+        return None
+    try:
+        document: dict[str, Any] = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    return document
+
+
+def _find_level(document: dict[str, Any]) -> int:
+    for key in _LEVEL_KEYS:
+        value = document.get(key)
+        if isinstance(value, str | int) and (level := _LEVELS.get(str(value).lower())):
+            return level
+    return logging.INFO
+
+
+def _round_level(level: int) -> int:
+    """Rounds down to one of the node's four levels, so that a filter on ``ERROR`` misses none."""
+    return next((each for each in _NODE_LEVELS if each <= level), logging.DEBUG)
+
+
+def _make_portable(value: object, depth_left: int) -> object:
+    """Replaces the values that Python's JSON parser accepts but strict parsers reject.
+
+    Raises:
+        RecursionError: The value has more than ``depth_left`` levels of nesting.
+    """
+    if isinstance(value, str):
+        return _escape_surrogates(value)
+    if isinstance(value, float) and not math.isfinite(value):
+        return json.dumps(value)
+    if not isinstance(value, dict | list):
+        return value
+    if depth_left == 0:
+        raise RecursionError
+    if isinstance(value, list):
+        return [_make_portable(item, depth_left - 1) for item in value]
+    return {
+        _escape_surrogates(key): _make_portable(item, depth_left - 1) for key, item in value.items()
+    }
+
+
+def _escape_surrogates(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()

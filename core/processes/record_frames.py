@@ -1,0 +1,92 @@
+"""Carries a worker's log records to a node that logs in JSON.
+
+A record travels in the worker's stderr, which keeps it in order with the rest of the output. It is
+written as a *frame*: a marker followed by a JSON array, on one line. The node chooses the marker at
+random, so text that a program merely prints is never taken for a frame.
+"""
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import NamedTuple
+
+from perdure.core.entropy import SystemEntropy
+from perdure.core.limits import KIB
+
+# Longer records are split. This is well below the length at which the supervisor cuts a line.
+FRAME_BYTES_MAX = 128 * KIB
+
+_VARIABLE = "_PERDURE_LOG_FRAMES"
+
+
+class Output(NamedTuple):
+    """A log record, or a printed line, which has no level."""
+
+    text: str
+    level: int | None = None
+    exception: str = ""
+
+
+# --- The node's side ------------------------------------------------------------------------------
+
+
+def request_frames() -> dict[str, str]:
+    """Returns the environment variables that make a worker frame its records for this process."""
+    return {_VARIABLE: _own_marker()}
+
+
+def bind_to_pipe(env: Mapping[str, str], stderr: int | None) -> Mapping[str, str]:
+    """Limits a request for frames to the pipe that is the worker's stderr.
+
+    The worker's descendants inherit the request, but their output may go somewhere else.
+    """
+    if _VARIABLE not in env or stderr is None:
+        return env
+    return {**env, _VARIABLE: f"{env[_VARIABLE]}:{os.fstat(stderr).st_ino}"}
+
+
+def decode_line(line: bytes) -> list[Output]:
+    """Returns the contents of a line of output. A frame may follow an unfinished ``print``."""
+    whole = line.decode(errors="replace")
+    printed, marker, frame = whole.rpartition(_own_marker())
+    try:
+        fields = json.loads(frame) if marker else None
+    except (ValueError, RecursionError):  # another writer's output has interrupted the frame
+        fields = None
+    match fields:
+        case [str(text), int(level), str(exception)]:
+            record = Output(text, level, exception)
+            return [Output(printed), record] if printed else [record]
+        case _:
+            return [Output(whole)]
+
+
+@cache
+def _own_marker() -> str:
+    return f"perdure-record-{SystemEntropy().bits(64):016x}"
+
+
+# --- The worker's side ----------------------------------------------------------------------------
+
+
+def find_marker(descriptor: int) -> str | None:
+    """Returns the marker for frames, or None if no node expects any from this file descriptor."""
+    marker, _, inode = os.environ.get(_VARIABLE, "").partition(":")
+    try:
+        return marker if inode == str(os.fstat(descriptor).st_ino) else None
+    except OSError:
+        return None
+
+
+def encode_record(marker: str, record: Output) -> Iterator[str]:
+    """Yields the lines for a record. There is only one, unless the record is very long."""
+    frame = f"{marker}{json.dumps(record)}\n"
+    if len(frame) <= FRAME_BYTES_MAX:
+        yield frame
+        return
+    text, level, exception = record
+    half = (len(text) + len(exception)) // 2
+    rest = max(half - len(text), 0)
+    yield from encode_record(marker, Output(text[:half], level, exception[:rest]))
+    yield from encode_record(marker, Output(text[half:], level, exception[rest:]))
