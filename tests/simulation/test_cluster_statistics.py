@@ -18,7 +18,7 @@ pytestmark = [
 ]
 
 _CACHED_S = 11
-shop = Service("Shop")
+shop = Service("Shop", elsewhere=True)
 
 
 @shop.handler
