@@ -176,7 +176,7 @@ def _of_absent(services: list[str], name: str, effect: str) -> Problem:
         compose("no worker for {} is connected to {}{}", listed, name, effect),
         compose(
             "start the program, or check its log to see why it can't start or connect. If you no "
-            "longer need it, remove it with `perdure deployments remove`"
+            "longer need it, remove it with `perdure deployments remove ID --force`"
         ),
     )
 
