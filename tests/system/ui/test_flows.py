@@ -82,14 +82,10 @@ def test_bulk_retry_explains_its_skips(visitor: Visitor) -> None:
     page.get_by_role("button", name="Bulk action").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("combobox").select_option("retry")
-    dialog.get_by_text("will be skipped").first.wait_for()
+    dialog.get_by_text("will be skipped: it has succeeded").first.wait_for()
     if (label := dialog.get_by_text(re.compile(r"Type \d+ to confirm"))).count():
         label.get_by_role("textbox").fill(re.sub(r"\D", "", label.inner_text()))
-    dialog.get_by_role("button", name="Start over").click()
-    skipped = page.get_by_role("region", name="Skipped")
-    skipped.get_by_text("it has succeeded").first.click()
-    skipped.get_by_role("link").first.wait_for()
-    assert "rejected" not in page.get_by_role("heading", level=1).inner_text()
+    assert dialog.get_by_role("button", name="Start over").is_disabled()
 
 
 def test_one_tap_resumes_a_single_invocation(visitor: Visitor, running: RunningShop) -> None:
