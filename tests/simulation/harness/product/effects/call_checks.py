@@ -32,7 +32,10 @@ def calls_happen_once(history: History) -> Verdicts:
         if records:
             yield history.runs_at(place)[0].began > min(made) + call.delay - 0.01, (place, "early")
         lineage = history.places.lineage(place)
-        is_certain = call.mode != "await" or place in history.places.roots
+        # Callers that share a key can differ in their mode, and a sender may have stopped early.
+        modes = {history.places.sites[at].node.mode for _, at in _find_callers(history, place)}
+        is_sent = call.mode != "await" and modes != {"await"}
+        is_certain = is_sent or place in history.places.roots
         is_dropped = call.deadline or call.sharing == "replace" or call.target == "debounced"
         is_stopped = history.requests("kill", "interrupt", at=lineage) + history.requests(
             "cancel all"
