@@ -61,6 +61,7 @@ FEATURES = {
         "continuing from a failure under the same ID",
         "archived failures",
         "statistics for 7 and 30 days",
+        "fewer snapshot sets for large tables",
     ),
 }
 """The user-facing names of the features that each apply version introduced."""
