@@ -11,6 +11,7 @@ from perdure.storage.blocks import BlockDamaged
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_lock import lock_file_in_memory
 from perdure.storage.lmdb_rows import Layout, RowReader, write_rows
+from perdure.storage.readahead import Readahead
 
 # The maximum number of read transactions per partition. Every running SQL statement needs one,
 # whichever node it comes from.
@@ -37,10 +38,11 @@ def write_commit(
     deleted: Sequence[bytes],
     written: Sequence[tuple[bytes, bytes]],
     may_pack: bool,
+    readahead: Readahead | None = None,
 ) -> Layout:
     try:
         with env.begin(write=True, buffers=True) as txn:
-            return write_rows(txn, cleared, deleted, written, may_pack)
+            return write_rows(txn, cleared, deleted, written, may_pack, readahead)
     except lmdb.MapFullError as error:
         raise MapFull from error
     except lmdb.Error as error:

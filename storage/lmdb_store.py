@@ -24,12 +24,15 @@ from perdure.storage.lmdb_files import (
     write_commit,
 )
 from perdure.storage.lmdb_rows import Layout, RowReader, read_layout
+from perdure.storage.readahead import Readahead
 
 # Mapped pages are released after this many commits, because they count as resident memory.
 LMDB_COMMITS_PER_RELEASE = 4
 # A store is reopened after a commit of this many rows, to free LMDB's page buffers. A smaller
 # commit leaves at most about 5 MB of them.
 LMDB_REOPEN_ROWS = 1024
+# A smaller file always has readahead, which loads all of it in about a hundred reads.
+LMDB_RANDOM_ACCESS_BYTES_MIN = 16 * MIB
 
 COMPACTION_PREFIX = "compacting-"  # names the subfolder that holds a compaction's copy
 # Address space for writes during a backup. It uses no memory until it is needed.
@@ -60,6 +63,7 @@ class LmdbStore:
             self._env = open_environment(folder, map_bytes)
             self._grow_to_content()
             self._reader = RowReader(self._env)
+            self._readahead = Readahead()
             self._snapshots: set[LmdbSnapshot] = set()
             self._snapshots_lock = threading.Lock()
             self._backup_count = 0
@@ -103,7 +107,7 @@ class LmdbStore:
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         # The lock keeps the map from growing and the file from being replaced.
-        with self._snapshots_lock, closing(RowReader(self._env)) as reader:
+        with self._snapshots_lock, closing(RowReader(self._env, self._readahead)) as reader:
             try:
                 return reader.peek(key, read)
             except _DAMAGE as error:
@@ -140,7 +144,9 @@ class LmdbStore:
             sync_path(self._path.parent.parent)
             self._is_folder_synced = True
         try:
-            self._layout = write_commit(self._env, cleared, deleted, written, may_pack)
+            self._layout = write_commit(
+                self._env, cleared, deleted, written, may_pack, self._readahead
+            )
         except _DAMAGE as error:
             raise self._report_damage(error) from error
         if (compaction := self._compaction) is not None:
@@ -158,7 +164,13 @@ class LmdbStore:
         self._reader.close()
         if self._has_page_pool:
             self._reopen_if_unused()
-        self._reader = RowReader(self._env)
+        if (
+            self.usage.file_bytes >= LMDB_RANDOM_ACCESS_BYTES_MIN
+            and not self._readahead.is_attached
+        ):
+            with self._snapshots_lock:
+                self._readahead.attach(self._path)
+        self._reader = RowReader(self._env, self._readahead)
 
     def snapshot(self) -> Snapshot:
         if len(self._snapshots) >= LMDB_READERS_MAX - _READERS_RESERVED:
@@ -166,7 +178,9 @@ class LmdbStore:
             raise PartitionUnavailable(
                 "the partition has too many concurrent readers: try again shortly"
             )
-        return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
+        return LmdbSnapshot(
+            self._env, self._readahead, self._snapshots, self._snapshots_lock, self._report_damage
+        )
 
     def check_entries(self, lower: bytes, count: int) -> None:
         """Reads ``count`` entries from ``lower`` on, to detect damage. This is thread-safe."""
@@ -174,7 +188,8 @@ class LmdbStore:
             if self._is_closing:
                 return
             try:
-                with closing(RowReader(self._env)) as reader, closing(reader.scan(lower)) as rows:
+                reader = RowReader(self._env, self._readahead)
+                with closing(reader), closing(reader.scan(lower)) as rows:
                     while reader.scanned_count < count - 1 and next(rows, None):
                         pass
             except _DAMAGE as error:
@@ -191,8 +206,7 @@ class LmdbStore:
         while info["map_size"] < used * 2 + _BACKUP_HEADROOM_BYTES and self._double_map():
             info = self._env.info()
         with self._snapshots_lock:
-            self._backup_count += 1
-            return LmdbBackup(self._env, self._end_backup)
+            return self._open_backup()
 
     def begin_compaction(self) -> LmdbCompaction:
         """Starts compacting the store as of its last commit. Call this on the storage thread."""
@@ -201,8 +215,7 @@ class LmdbStore:
         folder = self._path.with_name(f"{COMPACTION_PREFIX}{self._compaction_count}")
         with self._snapshots_lock:
             self._is_compacting = True
-            self._backup_count += 1
-            backup = LmdbBackup(self._env, self._end_backup)
+            backup = self._open_backup()
         self._compaction = LmdbCompaction(
             self._env, backup, folder, self._replace_file, self._end_compaction
         )
@@ -222,6 +235,7 @@ class LmdbStore:
             self._reader.close()
             for snapshot in self._snapshots:
                 snapshot.release()
+            self._readahead.detach()
             self._env.set_mapsize(self._env.info()["map_size"] * 2)
             self._reader = RowReader(self._env)
             for snapshot in self._snapshots:
@@ -253,6 +267,7 @@ class LmdbStore:
             if self._snapshots or self._backup_count or self._is_compacting:
                 return False
             self._reader.close()
+            self._readahead.detach()
             self._env.close()
             remove_file()
             self._env = open_environment(self._path.parent, LMDB_MAP_BYTES_INITIAL)
@@ -277,6 +292,7 @@ class LmdbStore:
             if self._snapshots or self._backup_count or self._is_compacting:
                 return
             folder, map_bytes = self._path.parent, self._env.info()["map_size"]
+            self._readahead.detach()
             self._env.close()
             try:
                 self._env = open_environment(folder, map_bytes)
@@ -284,14 +300,22 @@ class LmdbStore:
                 raise StoreUnreadable(f"can't reopen the store at {folder}: {error}") from error
             self._has_page_pool = False
 
+    def _open_backup(self) -> LmdbBackup:
+        backup = LmdbBackup(self._env, self._end_backup)
+        self._backup_count += 1
+        self._readahead.hold()
+        return backup
+
     def _end_backup(self, reader: RowReader) -> None:
         with self._snapshots_lock:
             reader.close()
+            self._readahead.release()
             self._backup_count -= 1
             if self._is_closing and not self._backup_count:
                 self._close_files()
 
     def _close_files(self) -> None:
+        self._readahead.detach()
         self._env.close()
         if self._replaced is not None:
             self._replaced.close()
@@ -305,6 +329,7 @@ class LmdbStore:
         self._is_folder_synced = False
         self._layout = layout
         with self._snapshots_lock:
+            self._readahead.detach()
             self._replaced, self._env = self._env, env
             self._compaction = None
         self.usage = self._measure()
@@ -345,16 +370,21 @@ class LmdbStore:
 
 
 class LmdbSnapshot:
-    """A ``Snapshot`` backed by a read transaction. All snapshots of a store share one lock."""
+    """A ``Snapshot`` backed by a read transaction. All snapshots of a store share one lock.
+
+    Snapshots are mostly used for scans, so readahead stays on while one is open.
+    """
 
     def __init__(
         self,
         env: lmdb.Environment,
+        readahead: Readahead,
         peers: "set[LmdbSnapshot]",
         lock: threading.Lock,
         report_damage: Callable[[Exception], StoreUnreadable],
     ) -> None:
         self.env = env
+        self._readahead = readahead
         self._peers = peers
         self._lock = lock
         self._report_damage = report_damage
@@ -380,12 +410,14 @@ class LmdbSnapshot:
     def begin(self) -> None:
         """Opens a read transaction on the last commit. The caller must hold the shared lock."""
         self._reader = RowReader(self.env)
+        self._readahead.hold()
 
     def release(self) -> None:
         """Ends the read transaction. The caller must hold the shared lock."""
         if self._reader is not None:
             self._reader.close()
             self._reader = None
+            self._readahead.release()
 
     def _read(self, read: Callable[[RowReader], T]) -> T:
         try:

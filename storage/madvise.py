@@ -1,42 +1,59 @@
-"""Releases the resident pages of a memory-mapped file with ``madvise``.
-
-Once a page of the tables has been accessed, it stays mapped. The process would then appear to use
-as much memory as its tables occupy, and the kernel reclaims mapped pages last under memory
-pressure. Released pages remain in the page cache, so accessing them again doesn't read the disk.
-"""
+"""Advises the kernel about a memory-mapped file with ``madvise``. Only Linux gets any advice."""
 
 import ctypes
+import mmap
 import os
 import sys
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-_MADV_DONTNEED = 4
 _SHARED_READ_ONLY = "r--s"
 
 
-def release_mapped_pages(path: Path) -> int:
-    """Releases the resident pages of a file's shared, read-only mappings.
+class Mapping(NamedTuple):
+    """A range of this process's addresses. It is valid until the file is unmapped."""
 
-    Any thread may call this, but the file must not be mapped or unmapped concurrently. Returns the
-    total size of the mappings in bytes, which is always 0 on systems other than Linux.
-    """
+    address: int
+    size: int
+
+    def set_readahead(self, *, is_enabled: bool) -> None:
+        """Sets whether a page fault, on any thread, also reads the surrounding pages."""
+        self.advise(mmap.MADV_NORMAL if is_enabled else mmap.MADV_RANDOM)
+
+    def advise(self, advice: int) -> bool:
+        """Calls ``madvise``, and returns whether the kernel accepted the advice."""
+        return not _libc().madvise(
+            ctypes.c_void_p(self.address), ctypes.c_size_t(self.size), advice
+        )
+
+
+def find_mappings(path: Path) -> list[Mapping]:
+    """Returns a file's shared, read-only mappings, or none on systems other than Linux."""
     if sys.platform != "linux":
-        return 0
+        return []
     name = os.path.realpath(path)
-    released = 0
-    with Path("/proc/self/maps").open(encoding="utf-8", errors="surrogateescape") as mappings:
-        for line in mappings:
+    mappings = []
+    with Path("/proc/self/maps").open(encoding="utf-8", errors="surrogateescape") as lines:
+        for line in lines:
             fields = line.rstrip("\n").split(maxsplit=5)
-            # Other kinds of mappings would lose their content.
+            # Other kinds of mappings would lose their content when their pages are released.
             if len(fields) == 6 and fields[5] == name and fields[1] == _SHARED_READ_ONLY:
                 start, end = (int(number, 16) for number in fields[0].split("-"))
-                size = end - start
-                if _libc().madvise(ctypes.c_void_p(start), ctypes.c_size_t(size), _MADV_DONTNEED):
-                    return 0
-                released += size
-    return released
+                mappings.append(Mapping(start, end - start))
+    return mappings
+
+
+def release_mapped_pages(path: Path) -> int:
+    """Releases the resident pages of a file's mappings, and returns their total size in bytes.
+
+    Once a page of the tables has been accessed, it stays mapped. The process would then appear to
+    use as much memory as its tables occupy, and the kernel reclaims mapped pages last under memory
+    pressure. Released pages remain in the page cache, so accessing them doesn't read the disk.
+
+    Any thread may call this, but the file must not be mapped or unmapped concurrently.
+    """
+    return sum(each.size for each in find_mappings(path) if each.advise(mmap.MADV_DONTNEED))
 
 
 @cache
