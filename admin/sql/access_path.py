@@ -22,6 +22,11 @@ from perdure.admin.sql.key_ranges import (
 )
 from perdure.admin.sql.key_search import groups_of_keys, searched_keys
 from perdure.admin.sql.label_index import label_ranges, narrowest
+from perdure.admin.sql.outcome_index import (
+    OUTCOME_KEY_COLUMNS,
+    failure_ranges,
+    selects_only_failures,
+)
 from perdure.admin.sql.read_view import RawRow, ReadView
 from perdure.admin.sql.status_index import (
     STATUS_KEY_COLUMNS,
@@ -89,10 +94,8 @@ def invocation_rows(
         ranges = _find_by_key(names, view, need, ranges)
     elif table_of(ranges) is TableId.TARGETS:
         ranges = _split_by_object(names, view, need, ranges)
-    if len(need.scans) == 1:  # With several scans, label ranges could select a row twice.
-        by_label = label_ranges(need.scans[0], {each.partition for each in ranges})
-        ranges = narrowest(view, [*by_label, ranges])
-    read = _row_reader(table_of(ranges), need)
+    ranges = narrowest(view, _alternatives(names, view, need, ranges))
+    read = _row_reader(ranges, need)
     order = need.order
     batches = view.scan(ranges) if order is None else view.merge(ranges, TIME_AND_ID_BYTES, order)
     for batch in batches:
@@ -112,6 +115,27 @@ def flagged_rows(
     """Yields batches of the rows in ``flagged_ranges``, whose keys end like those of targets."""
     for batch in view.scan(ranges):
         yield [row for raw in batch if (row := _row_by_target(view, raw)) is not None]
+
+
+def _alternatives(
+    names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
+) -> list[list[Range]]:
+    """Returns the lists of ranges that are worth comparing, each of which covers every match."""
+    partitions = {each.partition for each in ranges}
+    # With several scans, label ranges could select a row twice.
+    by_label = label_ranges(need.scans[0], partitions) if len(need.scans) == 1 else []
+    is_for_failures = all(
+        selects_only_failures(scan)
+        and "id" not in scan.equal
+        and Status.COMPLETED in statuses_of(names, scan)
+        for scan in need.scans
+    )
+    by_outcome = failure_ranges(view, need.scans, partitions) if is_for_failures else None
+    if by_outcome is None:
+        return [*by_label, ranges]
+    # A service may have fewer invocations than the others have failures.
+    by_target = [ranges] if table_of(ranges) is TableId.TARGETS else []
+    return [*by_label, by_outcome, *by_target]
 
 
 def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
@@ -199,11 +223,15 @@ def _is_covered(key_columns: frozenset[str], need: ScanRequirements) -> bool:
 _RowReader = Callable[[ReadView, RawRow], InvocationRow | None]
 
 
-def _row_reader(table: TableId, need: ScanRequirements) -> _RowReader:
+def _row_reader(ranges: list[Range], need: ScanRequirements) -> _RowReader:
+    table = table_of(ranges)
     if table is TableId.STATUSES:
         return _row_from_status_key if _is_covered(STATUS_KEY_COLUMNS, need) else read_by_status
-    if table is TableId.LABELS:
-        return _row_by_target  # Label keys also end with the creation time and id.
+    # Any ranges of ``statuses`` after those of ``outcomes`` hold successes too.
+    if table_of(ranges[-1:]) is TableId.OUTCOMES and _is_covered(OUTCOME_KEY_COLUMNS, need):
+        return _row_from_outcome_key
+    if table in (TableId.LABELS, TableId.OUTCOMES):
+        return _row_by_target  # The keys of all indexes end with the creation time and id.
     if table is not TableId.TARGETS:
         return _row_from_table
     if not _is_covered(TARGET_KEY_COLUMNS, need):
@@ -218,6 +246,13 @@ def _row_from_table(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 def _row_from_status_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
     return InvocationRow(view, raw.partition, *split_status_key(raw.key))
+
+
+def _row_from_outcome_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
+    _, created_at_ms, id = split_target_key(raw.key)
+    row = InvocationRow(view, raw.partition, Status.COMPLETED, created_at_ms, id)
+    row.is_indexed_failure = True
+    return row
 
 
 def read_by_status(view: ReadView, raw: RawRow) -> InvocationRow | None:

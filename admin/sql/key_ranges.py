@@ -50,7 +50,7 @@ class Restriction(msgspec.Struct, frozen=True):
 
     # The column must have one of these values.
     equal: Values = msgspec.field(default_factory=dict[str, frozenset[object]])
-    # The column must not have any of these values.
+    # The column must not be NULL, or have any of these values.
     unequal: Values = msgspec.field(default_factory=dict[str, frozenset[object]])
     # The column's timestamp must fall within this interval.
     spans: Mapping[str, Span] = msgspec.field(default_factory=dict[str, Span])

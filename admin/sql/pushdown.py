@@ -1,9 +1,9 @@
 """Predicate pushdown: extracts each scan's filters, order and limit from the optimized plan.
 
-The recognized conditions are comparisons of a column with a literal, IN lists, and equalities on
-one column joined by OR, as well as conjunctions of these. Other conditions are still applied, but
-don't narrow the key ranges. A sort with a limit is pushed down only if nothing between the sort and
-the scan drops rows.
+The recognized conditions are comparisons of a column with a literal, IN lists, equalities on one
+column joined by OR, IS NOT NULL and LIKE, as well as conjunctions of these. Other conditions are
+still applied, but don't narrow the key ranges. A sort with a limit is pushed down only if nothing
+between the sort and the scan drops rows.
 
 This module loads DataFusion, so it must be imported lazily.
 """
@@ -178,8 +178,11 @@ def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
 
 
 def _excluded_values(condition: Any) -> tuple[str, frozenset[object]] | None:
-    """Returns ``(column, values)`` for a ``!=`` or ``NOT IN`` condition, or None otherwise."""
+    """Returns ``(column, values)`` if ``condition`` rejects NULL and these values, or None."""
     node = _variant(condition)
+    if isinstance(node, ast.IsNotNull | ast.Like | ast.ILike):
+        column = _column(node.expr())
+        return None if column is None else (column, frozenset())
     if isinstance(node, ast.InList):
         return _in_list(node) if node.negated() else None
     if not isinstance(node, ast.BinaryExpr) or node.op() not in ("!=", "<>"):

@@ -1,7 +1,7 @@
 """Runs statements on engines in memory, without the event loop's part of node/query."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,6 +12,7 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.result_chunk import ResultChunk, ResultFormat
 from perdure.core.clock import SystemClock
 from perdure.core.ids import InvocationId
+from perdure.node.access.permissions import Grant
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 
@@ -54,11 +55,13 @@ def run_sql(
     world: EngineHarness,
     statement: str,
     sessions: Mapping[InvocationId, SessionStatistics] | None = None,
+    *,
+    grants: Sequence[Grant] | None = None,
 ) -> QueryOutcome:
     """Flushes the tables, then plans and runs a statement."""
     for partition in world.partitions:
         partition.flush()
-    planned = plan(statement, world.partition_count)
+    planned = plan(statement, world.partition_count, grants=grants)
     snapshots = {
         number: world.partitions[number].kv_store.snapshot() for number in planned.partitions
     }
