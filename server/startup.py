@@ -558,7 +558,9 @@ class Startup:
 
             await self._watch_for_crashes(metadata.identity)
             assert stores.snapshots is not None
-            cluster = metadata.cluster.ports(self._supervisor, self._health.report_progress)
+            cluster = metadata.cluster.ports(
+                self._supervisor, self._host.make_thread("reads"), self._health.report_progress
+            )
             runtime, others = make_cluster_runtime(
                 metadata.identity,
                 ports,

@@ -64,6 +64,7 @@ from perdure.core.errors import (
     MetadataUnavailable,
     PerdureError,
 )
+from perdure.core.executor import Executor
 from perdure.core.failpoint import failpoint
 from perdure.core.limits import FORMATION_RETRY_MS
 from perdure.core.structured_logging import logger
@@ -139,7 +140,9 @@ class BootstrapResult(msgspec.Struct, frozen=True):
     def identity(self) -> Identity:
         return identity_of(self.joined)
 
-    def ports(self, supervisor: Supervisor, show_progress: Callable[[str], None]) -> ClusterPorts:
+    def ports(
+        self, supervisor: Supervisor, read_thread: Executor, show_progress: Callable[[str], None]
+    ) -> ClusterPorts:
         """Bundles the metadata store, transport and callbacks that this node's partitions need."""
         return ClusterPorts(
             joined=self.joined,
@@ -147,6 +150,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
             transport=self.fabric,
             listen=self.fabric.listen,
             supervisor=supervisor,
+            read_thread=read_thread,
             show_progress=show_progress,
             on_nodes=self._on_nodes,
         )

@@ -38,6 +38,7 @@ from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import LogDamaged, PartitionUnavailable, PerdureError, StoreUnreadable
+from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
@@ -60,6 +61,7 @@ from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS, LogTrimmer, TrimmerPorts
 from perdure.node.runtime.partition_replica import PartitionReplica, ReplicaPorts
 from perdure.node.runtime.table_comparison import TableComparer
+from perdure.node.runtime.table_reader import TableReader
 from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.continuous.marks import Marks
 from perdure.node.snapshots.destination.replacement_check import Replacement, ReplacementCheck
@@ -83,6 +85,8 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     # Starts accepting connections. It is called after all request handlers are registered.
     listen: Callable[[], Awaitable[object]]
     supervisor: Supervisor
+    # Reads the tables for digests and transfers.
+    read_thread: Executor
     trim_policy: TrimPolicy = WITHOUT_SNAPSHOTS
     # Returns the LSN up to which snapshots cover a partition.
     archived_lsn: Callable[[int], int | None] = lambda _partition: None
@@ -119,6 +123,7 @@ class ClusterRuntime(Runtime):
         self._transport = cluster.transport
         self._loop = asyncio.get_running_loop()
         self._stores: list[PartitionStore] = []
+        self._table_reader = TableReader(cluster.read_thread)
         self._replicas: dict[int, PartitionReplica] = {}
         self.disk_space = DiskSpace(ports, self.partitions, self._are_others_full)
         # Each partition's epoch and leader, as announced by the leader itself.
@@ -181,6 +186,7 @@ class ClusterRuntime(Runtime):
             self.plane,
             self.partitions,
             self._replicas,
+            self._table_reader,
             ports.clock,
             cluster.supervisor,
             self._options.comparison_ms,
@@ -209,7 +215,8 @@ class ClusterRuntime(Runtime):
     def _serve_peers(self) -> None:
         self._transport.serve(LeaderStarted, self._on_leader_started)
         PartitionRpc(self.partitions, self._transport)
-        TableServer([local.processor for local in self.partitions], self._transport)
+        processors = [local.processor for local in self.partitions]
+        TableServer(processors, self._transport, self._table_reader)
         self.marks = Marks(self.partitions, self._transport)
         if (writer := self._cluster.snapshot_writer) is not None:
             self._snapshot_barrier = SnapshotBarrier(
@@ -614,6 +621,7 @@ class ClusterRuntime(Runtime):
         if self._is_log_open:
             self._stop_parts()
         self.disk_space.close()
+        self._table_reader.close()
         ports = self._ports
         for thread in (ports.log_thread, ports.housekeeping_thread, ports.storage_thread):
             thread.close()

@@ -29,12 +29,14 @@ from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition, propose_and_wait
 from perdure.node.routing.routed_gateway import RoutedGateway
 from perdure.node.runtime.partition_replica import PartitionReplica
+from perdure.node.runtime.table_reader import TableReader
 from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.storage.kv_store import Snapshot
 
 log = logger("partition")
 
-# The fraction of the event loop's time that may be spent computing a digest.
+# The fraction of the time that may be spent on a digest, which competes with calls for the GIL and
+# for the disk.
 DIGEST_SHARE = 0.1
 # How often a node checks the reported digests.
 TABLES_CHECK_MS = 1_000
@@ -58,6 +60,7 @@ class TableComparer:
         plane: ControlPlane,
         partitions: list[LocalPartition],
         replicas: Mapping[int, PartitionReplica],
+        reader: TableReader,
         clock: Clock,
         supervisor: Supervisor,
         interval_ms: int | None,
@@ -65,6 +68,7 @@ class TableComparer:
         self._plane = plane
         self._partitions = partitions
         self._replicas = replicas
+        self._reader = reader
         self._clock = clock
         self._supervisor = supervisor
         self._interval_ms = interval_ms
@@ -163,11 +167,17 @@ class TableComparer:
 
     def _start_digest(self, partition: int, lsn: int, snapshot: Snapshot) -> None:
         self._cancel_digest(partition)
+        try:
+            meta = snapshot.get(META_KEY)  # Read it now, before the snapshot can be replaced.
+        except PerdureError:
+            snapshot.close()
+            return
         task = self._supervisor.start(
-            f"partition.{partition}.digest", self._compute(partition, lsn, snapshot)
+            f"partition.{partition}.digest", self._compute(partition, lsn, snapshot, meta)
         )
         self._digests[partition] = task
         task.add_done_callback(partial(self._forget_digest, partition))
+        task.add_done_callback(lambda _: snapshot.close())  # even if the task never started
 
     def _cancel_digest(self, partition: int) -> None:
         if (task := self._digests.pop(partition, None)) is not None:
@@ -177,18 +187,19 @@ class TableComparer:
         if self._digests.get(partition) is task:
             del self._digests[partition]
 
-    async def _compute(self, partition: int, lsn: int, snapshot: Snapshot) -> None:
+    async def _compute(
+        self, partition: int, lsn: int, snapshot: Snapshot, meta: bytes | None
+    ) -> None:
         loop, digest = asyncio.get_running_loop(), TableDigest(snapshot)
         try:
-            meta, began = snapshot.get(META_KEY), loop.time()
-            while digest.read_chunk():
+            began = loop.time()
+            while await self._reader.run(digest.read_chunk):
                 await asyncio.sleep((loop.time() - began) * (1 / DIGEST_SHARE - 1))
                 began = loop.time()
-            is_whole = snapshot.get(META_KEY) == meta  # growing the map replaces snapshots
+            # Growing the map replaces snapshots.
+            is_whole = await self._reader.run(partial(snapshot.get, META_KEY)) == meta
         except PerdureError:
             return  # the tables were closed
-        finally:
-            snapshot.close()
         if is_whole and (replica := self._replicas.get(partition)) is not None:
             replica.digest = (lsn, digest.value())
             self._compared_at[partition] = self._clock.monotonic()

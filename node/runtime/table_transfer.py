@@ -12,6 +12,7 @@ before any record is applied.
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -37,6 +38,7 @@ from perdure.engine.tables.meta import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
+from perdure.node.runtime.table_reader import TableReader
 from perdure.storage.kv_store import KeyValueStore, MapFull
 
 if TYPE_CHECKING:  # only clusters transfer tables
@@ -67,7 +69,10 @@ def _accept_any(meta: Meta) -> None:
 class TableServer:
     """Serves ``CopyTables`` requests by streaming a partition's tables to the requesting node."""
 
-    def __init__(self, processors: list[Processor], transport: Transport) -> None:
+    def __init__(
+        self, processors: list[Processor], transport: Transport, reader: TableReader
+    ) -> None:
+        self._reader = reader
         self._processors = {processor.partition: processor for processor in processors}
         transport.serve_stream(CopyTables, self._copy)
 
@@ -79,7 +84,9 @@ class TableServer:
         snapshot = processor.store.kv_store.snapshot()
         try:
             lower, meta = _FIRST, snapshot.get(META_KEY)
-            while rows := snapshot.scan(lower, _BEYOND, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES):
+            while rows := await self._reader.run(
+                partial(snapshot.scan, lower, _BEYOND, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES)
+            ):
                 # A receiver with a hung disk stays connected. Release the snapshot anyway, because
                 # LMDB can't reuse its pages and the file would keep growing.
                 timer, began = loop.call_later(stall_s, snapshot.close), loop.time()
@@ -90,7 +97,8 @@ class TableServer:
                 if loop.time() - began >= stall_s:
                     raise PartitionUnavailable("the tables were read too slowly: try again")
                 lower = rows[-1][0] + b"\0"
-            if snapshot.get(META_KEY) != meta:  # growing the map replaces snapshots
+            # Growing the map replaces snapshots.
+            if await self._reader.run(partial(snapshot.get, META_KEY)) != meta:
                 raise PartitionUnavailable("the tables changed while being copied: try again")
         finally:
             snapshot.close()

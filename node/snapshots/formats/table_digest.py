@@ -14,7 +14,7 @@ from perdure.core.limits import KIB
 from perdure.engine.tables.meta import META_KEY
 from perdure.storage.kv_store import Snapshot
 
-# Digests are computed on the event loop, so keep each chunk small.
+# Closing a snapshot or growing the map waits for the current chunk, so keep it small.
 DIGEST_CHUNK_ROWS = 256
 DIGEST_CHUNK_BYTES = 256 * KIB
 
@@ -23,7 +23,7 @@ _BEYOND = b"\xff"  # Every key starts with a table number below 0xff.
 
 
 class TableDigest:
-    """Hashes a partition's tables in small batches, to avoid blocking the event loop.
+    """Hashes a partition's tables in small chunks, so that the caller can pause between them.
 
     Call the ``read_chunk`` method until it returns False, and then call ``value`` to get the
     digest. ``snapshot`` is a read-only view of the tables. The caller must close the view.

@@ -22,6 +22,7 @@ from perdure.engine.tables.meta import META_KEY, Meta, drop_partial, read_meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
+from perdure.node.runtime.table_reader import TableReader
 from perdure.node.runtime.table_transfer import (
     STORE_SILENCE_MS,
     TABLES_RETRY_MS,
@@ -49,7 +50,7 @@ def test_copy_replaces_tables(tmp_path: Path) -> None:
             LmdbStore(_folder(tmp_path / "ours")),
         )
         source = _processor(source_tables, ROWS)
-        TableServer([source], other.fabric)
+        TableServer([source], other.fabric, TableReader(_thread()))
         store = _processor(ours, 3, first=ROWS).store
         await copy_tables(store, _thread(), (one.fabric, _id(other)), 2)
         assert (store.applied_lsn, store.durable_lsn, store.applied_epoch) == (2, 2, 1)
@@ -80,7 +81,7 @@ def test_copy_of_plain_tables_is_packed_if_their_version_allows(
         source = _processor(theirs, ROWS)
         meta = replace(read_meta(theirs, FINGERPRINT, 0), apply_version=version)
         theirs.commit([], [], [(META_KEY, msgpack.encode(meta))])
-        TableServer([source], other.fabric)
+        TableServer([source], other.fabric, TableReader(_thread()))
         await copy_tables(_processor(ours, 3).store, _thread(), (one.fabric, _id(other)), 2)
 
     with (
@@ -97,7 +98,7 @@ def test_copy_of_plain_tables_is_packed_if_their_version_allows(
 def test_copy_rejects_old_or_missing_tables(lsn_min: int, partition: int) -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
-        TableServer([_processor(SimStore(_tables()), 1)], other.fabric)
+        TableServer([_processor(SimStore(_tables()), 1)], other.fabric, TableReader(_thread()))
         env = SimStore(_tables())
         store = PartitionStore(env, FINGERPRINT, partition)
         store.sequences.put(b"kept", 1)
@@ -113,7 +114,7 @@ def test_download_skips_source_with_forsaken_history() -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
         source_tables = _tables()
-        TableServer([_processor(SimStore(source_tables), 5)], other.fabric)
+        TableServer([_processor(SimStore(source_tables), 5)], other.fabric, TableReader(_thread()))
         checked: list[tuple[int, int]] = []
 
         def refuse_first(found: Meta) -> None:
@@ -165,7 +166,7 @@ def test_peer_stands_in_for_a_silent_snapshot_store(
         one, other = await harness.pair()
         source_tables, tables, thread = _tables(), _tables(), _thread()
         source = _processor(SimStore(source_tables), 5)
-        TableServer([source] if has_peer else [], other.fabric)
+        TableServer([source] if has_peer else [], other.fabric, TableReader(_thread()))
         snapshots = SlowSnapshots(source_tables, parts_per_second)
         processor = _dirty_processor(SimStore(tables), thread)
         download = TableDownload(processor, thread, one.fabric, snapshots, lambda _: [_id(other)])
@@ -183,7 +184,7 @@ def test_replica_that_returns_during_a_discard_waits_for_it() -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
         source_tables, tables, thread = _tables(), _tables(), _thread()
-        TableServer([_processor(SimStore(source_tables), 5)], other.fabric)
+        TableServer([_processor(SimStore(source_tables), 5)], other.fabric, TableReader(_thread()))
         processor = _dirty_processor(SimStore(tables), thread)
         download = TableDownload(processor, thread, one.fabric, None, lambda _: [_id(other)])
         discarding = asyncio.create_task(download.discard())
@@ -205,7 +206,7 @@ def test_replica_that_returns_during_a_discard_waits_for_it() -> None:
 def test_first_download_failure_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.start(peer(1)), await harness.start(peer(2))
-        TableServer([_processor(SimStore(_tables()), 5)], other.fabric)
+        TableServer([_processor(SimStore(_tables()), 5)], other.fabric, TableReader(_thread()))
         thread = _thread()
         processor = _dirty_processor(SimStore(_tables()), thread)
         download = TableDownload(processor, thread, one.fabric, None, lambda _: [_id(other)])
@@ -225,7 +226,9 @@ def test_first_download_failure_is_not_logged(caplog: pytest.LogCaptureFixture) 
 def test_copy_fails_if_source_snapshot_is_replaced() -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
-        TableServer([_processor(_GrowingStore(_tables()), ROWS)], other.fabric)
+        TableServer(
+            [_processor(_GrowingStore(_tables()), ROWS)], other.fabric, TableReader(_thread())
+        )
         tables = _tables()
         store = _processor(SimStore(tables), 5).store
         with pytest.raises(PartitionUnavailable, match="changed while"):
@@ -251,7 +254,7 @@ def test_stalled_receiver_releases_source_snapshot() -> None:
 
     async def check(harness: FabricHarness) -> None:
         server, member = StreamServer(), await harness.start(peer(1))
-        TableServer([_processor(Source(_tables()), ROWS)], server)
+        TableServer([_processor(Source(_tables()), ROWS)], server, TableReader(_thread()))
         chunks = aiter(server.copy(member.fabric.me, CopyTables(0)))
         for _ in range(2):
             await anext(chunks)
@@ -268,7 +271,9 @@ def test_stalled_receiver_releases_source_snapshot() -> None:
 def test_interrupted_copy_is_deleted_at_startup() -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
-        TableServer([_processor(_GrowingStore(_tables()), ROWS)], other.fabric)
+        TableServer(
+            [_processor(_GrowingStore(_tables()), ROWS)], other.fabric, TableReader(_thread())
+        )
         tables = _tables()
         store = _processor(SimStore(tables), 5).store
         with pytest.raises(PartitionUnavailable, match="changed while"):
@@ -283,7 +288,7 @@ def test_interrupted_copy_is_deleted_at_startup() -> None:
 def test_copied_tables_that_lose_their_metadata_row_are_kept() -> None:
     async def check(harness: FabricHarness) -> None:
         one, other = await harness.pair()
-        TableServer([_processor(SimStore(_tables()), 5)], other.fabric)
+        TableServer([_processor(SimStore(_tables()), 5)], other.fabric, TableReader(_thread()))
         env = SimStore(tables := _tables())
         await copy_tables(_processor(env, 3).store, _thread(), (one.fabric, _id(other)), 2)
         drop_partial(env, 0)
@@ -307,7 +312,7 @@ def test_cancelled_download_must_be_repeated() -> None:
         one, other = await harness.pair()
         source_tables = _tables()
         source = _processor(SimStore(source_tables), ROWS)
-        TableServer([source], other.fabric)
+        TableServer([source], other.fabric, TableReader(_thread()))
         seen = set[str]()
         for step in range(1_000):
             tables, thread = _tables(), _thread()

@@ -220,6 +220,7 @@ class ClusterLife:
                 transport=self.fabric,
                 listen=self.fabric.listen,
                 supervisor=self.supervisor,
+                read_thread=self.make_thread(dice),
             ),
         )
         options = RuntimeOptions(

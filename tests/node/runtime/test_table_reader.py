@@ -1,0 +1,173 @@
+"""Digests and transfers that read real tables on a real thread, and are disturbed mid-read."""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from perdure.core.clock import SystemClock
+from perdure.core.errors import PartitionUnavailable
+from perdure.core.executor import SingleThreadExecutor
+from perdure.engine.tables.meta import META_KEY
+from perdure.node.partition.rpc_messages import CopyTables
+from perdure.node.runtime.table_comparison import TableComparer
+from perdure.node.runtime.table_reader import TableReader
+from perdure.node.runtime.table_transfer import TableServer
+from perdure.node.snapshots.formats.table_digest import TableDigest
+from perdure.storage import lmdb_store
+from perdure.storage.lmdb_store import LmdbStore
+
+ROWS = [(META_KEY, b"first"), *((b"\1%04d" % number, b"\1") for number in range(300))]
+GATE_SECONDS = 10
+
+
+class Node:
+    """A partition's tables, with their readers. Each scan waits until ``gate`` is set."""
+
+    def __init__(self, tables: LmdbStore, gate: threading.Event, entered: threading.Event) -> None:
+        self.tables, self.gate, self._entered = tables, gate, entered
+        self.reader = TableReader(SingleThreadExecutor("reads"))
+        self.replica = SimpleNamespace(digest=None)
+        self.tasks: list[asyncio.Task] = []
+        store = SimpleNamespace(kv_store=tables)
+        self._processor = SimpleNamespace(partition=0, halted=None, store=store)
+        partitions = [SimpleNamespace(processor=self._processor)]
+        TableComparer(None, partitions, {0: self.replica}, self.reader, SystemClock(), self, None)
+        TableServer([self._processor], self, self.reader)
+
+    def start(self, name: str, coroutine) -> asyncio.Task:
+        self.tasks.append(asyncio.create_task(coroutine, name=name))
+        return self.tasks[-1]
+
+    def serve_stream(self, kind: object, handler) -> None:
+        self._serve = handler
+
+    def start_digest(self, lsn: int = 7) -> asyncio.Task:
+        self._processor.on_comparison(lsn, self.tables.snapshot())
+        return self.tasks[-1]
+
+    def start_transfer(self) -> asyncio.Task:
+        async def copy() -> list[tuple[bytes, bytes]]:
+            return [row async for chunk in self._serve(None, CopyTables(0)) for row in chunk.rows]
+
+        return self.start("transfer", copy())
+
+    async def wait_for_read(self) -> None:
+        assert await asyncio.to_thread(self._entered.wait, GATE_SECONDS)
+
+    def has_snapshots(self) -> bool:
+        """Returns whether any snapshot is still open. Otherwise, this empties the tables."""
+        return not self.tables.start_over(lambda: None)
+
+
+Run = Callable[[Callable[[Node], Awaitable[None]]], None]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
+    gate, entered, take = threading.Event(), threading.Event(), lmdb_store._take
+
+    def take_slowly(*arguments):
+        entered.set()
+        assert gate.wait(GATE_SECONDS), "the read has blocked the event loop"
+        return take(*arguments)
+
+    async def main(check: Callable[[Node], Awaitable[None]]) -> None:
+        node = Node(tables, gate, entered)
+        with closing(node.reader):
+            await check(node)
+
+    monkeypatch.setattr(lmdb_store, "_take", take_slowly)
+    with closing(LmdbStore(tmp_path)) as tables:
+        tables.commit([], [], ROWS)
+        yield lambda check: asyncio.run(main(check))
+
+
+def test_event_loop_runs_while_the_tables_are_read(run: Run) -> None:
+    async def check(node: Node) -> None:
+        digest, transfer = node.start_digest(), node.start_transfer()
+        await asyncio.sleep(0)
+        await node.wait_for_read()
+        node.gate.set()
+        await digest
+        assert await transfer == ROWS
+        with closing(node.tables.snapshot()) as snapshot:
+            expected = TableDigest(snapshot)
+            while expected.read_chunk():
+                pass
+        assert node.replica.digest == (7, expected.value())
+        assert not node.has_snapshots()
+
+    run(check)
+
+
+def test_digest_is_dropped_if_the_map_grows_before_its_first_read(run: Run) -> None:
+    """It would describe a later commit, and the replica would appear to have diverged."""
+
+    async def check(node: Node) -> None:
+        node.gate.set()
+        digest = node.start_digest()
+        node.tables.commit([], [], [(META_KEY, b"second")])
+        assert node.tables.grow()
+        await digest
+        assert node.replica.digest is None
+
+    run(check)
+
+
+def test_transfer_fails_if_the_map_grows_during_a_read(run: Run) -> None:
+    async def check(node: Node) -> None:
+        transfer = node.start_transfer()
+        await node.wait_for_read()
+        node.tables.commit([], [], [(META_KEY, b"second")])
+        node.gate.set()
+        assert node.tables.grow()
+        with pytest.raises(PartitionUnavailable, match="changed while"):
+            await transfer
+
+    run(check)
+
+
+@pytest.mark.parametrize("start", [Node.start_digest, Node.start_transfer])
+def test_cancellation_during_a_read_closes_the_snapshot(run: Run, start) -> None:
+    async def check(node: Node) -> None:
+        task = start(node)
+        await node.wait_for_read()
+        task.cancel()
+        node.gate.set()
+        await asyncio.wait([task])
+        assert task.cancelled() and node.replica.digest is None
+        assert not node.has_snapshots()
+
+    run(check)
+
+
+def test_digest_that_is_superseded_before_it_starts_closes_its_snapshot(run: Run) -> None:
+    async def check(node: Node) -> None:
+        node.gate.set()
+        await asyncio.wait([node.start_digest(7), node.start_digest(8)])
+        assert node.replica.digest[0] == 8
+        assert not node.has_snapshots()
+
+    run(check)
+
+
+@pytest.mark.parametrize("stops_thread", [False, True])
+def test_tables_that_close_during_a_read_end_it_cleanly(run: Run, stops_thread: bool) -> None:
+    async def check(node: Node) -> None:
+        transfer, digest = node.start_transfer(), node.start_digest()
+        await node.wait_for_read()
+        node.gate.set()
+        if stops_thread:
+            node.reader.close()
+        node.tables.close()
+        await digest
+        assert node.replica.digest is None
+        with pytest.raises(PartitionUnavailable, match="stopping"):
+            await transfer
+
+    run(check)
