@@ -12,6 +12,7 @@ import msgspec
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
+from perdure.cli.progress import throttled_progress
 from perdure.core.clock import SystemClock
 from perdure.core.durations import parse_duration
 from perdure.core.labels import check_label, format_labels, parse_labels
@@ -80,14 +81,17 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         return [str(row["id"]) for row in self.find_rows(context, verb)]
 
     def find_rows(self, context: CliContext, verb: str) -> Iterator[Document]:
-        """Like ``find``, but yields the invocations' summaries."""
+        """Like ``find``, but yields the invocations' summaries. A long search shows progress."""
         query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(LIST_PAGE)}
         query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
+        report, count = throttled_progress(f"{verb}: ", is_delayed=True), 0
         while True:
             document = context.client.get("/perdure/invocations", query)
-            yield from matching_rows(document, query)
+            yield from (rows := matching_rows(document, query))
             if "cursor" not in document:
                 return
+            count += len(rows)
+            report(f"listing invocations, {count:,} found so far")
             query["cursor"] = str(document["cursor"])
 
 
@@ -283,7 +287,10 @@ def act_on_matching(
     confirm(question(what), yes)
     succeeded: list[object] = []
     failed: list[Document] = []
+    report = throttled_progress(f"{verb}: ", is_delayed=True)
     for start in range(0, len(ids), BATCH_INVOCATIONS_MAX):
+        if start:
+            report(f"{start:,} of {len(ids):,} processed so far")
         body: Document = {"invocation_ids": ids[start : start + BATCH_INVOCATIONS_MAX], **extra}
         path = f"/internal/invocations_batch_operations/{verb}"
         response = context.client.request("POST", path, body).document

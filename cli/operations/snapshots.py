@@ -19,6 +19,7 @@ from perdure.cli.operations.snapshot_destination import open_destination
 from perdure.cli.operations.snapshot_pins import describe_pin, pin, unpin
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
+from perdure.cli.progress import throttled_progress
 from perdure.core.clock import SystemClock
 from perdure.core.errors import (
     NewerSnapshotsExist,
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from perdure.node.snapshots.restore.restore import Backup
 
 _POLL_SECONDS = 0.5
-_PROGRESS_INTERVAL_MS = 2_000
 _PERIOD = "Generation {generation} can be restored from {from} to {to}."
 _WOULD_RESTORE = (
     "Would restore {folder} to the state of {time} (set {name}). Anything recorded after that time "
@@ -338,9 +338,7 @@ def split(
     target = SplitTarget(
         store=open_destination(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
     )
-    result = split_set(
-        backup.store, backup.document, target, SystemEntropy(), _throttled_progress()
-    )
+    result = split_set(backup.store, backup.document, target, SystemEntropy(), throttled_progress())
     _emit_result(
         result,
         as_json,
@@ -491,22 +489,9 @@ def _progress(document: SnapshotSet, done: str) -> Callable[[SetMember], None]:
 def _read_increments(
     tail: "Tail", done: str, *, accepts_loss: bool = False
 ) -> "Iterator[Increment]":
-    yield from tail.read(_throttled_progress(f"{done} "), accepts_loss=accepts_loss)
+    yield from tail.read(throttled_progress(f"{done} "), accepts_loss=accepts_loss)
     if len(tail.numbers) > 1 and tail.damage is None:  # Throttling usually hides the last count.
         print_message(f"{done} all {len(tail.numbers):,} increments")
-
-
-def _throttled_progress(prefix: str = "") -> Callable[[str], None]:
-    clock = SystemClock()
-    due_ms = 0
-
-    def report(step: str) -> None:
-        nonlocal due_ms
-        if (now_ms := clock.now_ms()) >= due_ms:
-            due_ms = now_ms + _PROGRESS_INTERVAL_MS
-            print_message(prefix + step)
-
-    return report
 
 
 def _check_read_only(context: CliContext) -> None:
