@@ -117,7 +117,7 @@ def _fill(folder: Path, count: int) -> str:
         store.targets.put(target_key(target, created_at_ms, id), 0)
         if isinstance(row, Completed):
             failure = Failure(500, f"payment {number} was refused")
-            store.results.put(id, Success(b'"done"') if row.is_success else failure)
+            store.results.put(id, row.spec, Success(b'"done"') if row.is_success else failure)
         if long_one is None and isinstance(row, Suspended):
             long_one = format_invocation_id(id)
             _write_journal(store, id, row)

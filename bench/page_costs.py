@@ -95,10 +95,10 @@ def _fill(folder: Path, count: int, failed_percent: float) -> None:
             outcome = InvocationOutcome.FAILED
             store.invocations.put(id, table.Completed(spec, progress, at_ms, False, None, outcome))
             store.outcomes.put(table.outcome_key(outcome, at_ms, id), 0)
-            store.results.put(id, table.Failure(500, f"payment {number} was refused"))
+            store.results.put(id, spec, table.Failure(500, f"payment {number} was refused"))
         else:
             store.invocations.put(id, table.Completed(spec, progress, at_ms, True))
-            store.results.put(id, table.Success(b'"done"'))
+            store.results.put(id, spec, table.Success(b'"done"'))
     for store in stores:
         commit(store)
         store.close()

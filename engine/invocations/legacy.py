@@ -94,7 +94,7 @@ def remove_unstarted(end: Termination) -> None:
         invocation_streams.close(end)
     callers.send_result(end)
     withdraw(context, target, end.row)
-    store.journal.clear(target)
+    store.journal.clear(target, spec)
     if spec.prefix is not None:
         store.notifications.clear(target)
     if spec.run is not None:  # a workflow's rerun has inherited these from the run it replaced
@@ -126,8 +126,8 @@ def rerun(
     is_replaced = command.new_id == command.id
     if is_replaced:
         update_indexes(store, command.id, row.spec, Status.COMPLETED, None)
-        store.results.delete(command.id)
-        store.journal.clear(command.id)
+        store.results.delete(command.id, row.spec)
+        store.journal.clear(command.id, row.spec)
         store.events.clear(command.id)
         group = context.object_of(spec)
         workflow_state.roll_back_state(context, command.id, group, journal, command.cut)

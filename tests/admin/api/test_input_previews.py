@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 from tests.admin.api.running_node import RunningNode
-from tests.engine.engine_harness import FINGERPRINT
+from tests.engine.engine_harness import FINGERPRINT, SERVICE
 
 from perdure.admin.api.invocations.input_previews import InputPreview, preview_of
 from perdure.core.ids import make_invocation_id
+from perdure.engine.tables.invocations import Source, SourceKind, Spec
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -54,7 +55,7 @@ def test_large_input_is_not_copied(tmp_path: Path) -> None:
     tracemalloc.stop()
     assert on_disk == in_memory == InputPreview(kind="text", size=size, text="x" * 200, is_cut=True)
     assert peak < size // 10
-    store.journal.clear(id)
+    store.journal.clear(id, Spec(1, SERVICE, Source(SourceKind.INGRESS), None, 0, 0, None, 0, 0))
     assert store.journal.peek_input(id, preview_of) is None
     tables.close()
 
