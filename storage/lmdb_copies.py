@@ -33,6 +33,7 @@ class LmdbBackup:
         self._reader: RowReader | None = RowReader(env)
         stat = self._reader.txn.stat()
         self.entry_count: int = stat["entries"]
+        self.map_bytes: int = env.info()["map_size"]
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         self.copy_bytes: int = (pages + META_PAGES) * stat["psize"]
 

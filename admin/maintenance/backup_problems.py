@@ -16,6 +16,8 @@ from perdure.admin.maintenance.problem_types import (
 )
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.core.errors import StoreUnreadable
+from perdure.core.limits import MIB
+from perdure.node.snapshots.status import NO_DISK_SPACE
 
 
 def backup_setting_problems(status: ClusterStatus) -> Iterator[Problem]:
@@ -64,7 +66,21 @@ def backup_problems(status: ClusterStatus) -> Iterator[Problem]:
         )
         if StoreUnreadable.code in findings.snapshot_failure:
             advice = "check the disk: damaged tables can't be backed up (see error STO0002)"
+        elif NO_DISK_SPACE in findings.snapshot_failure:
+            advice = (
+                "free some space on that local disk: `perdure disk status` shows what is using it. "
+                "The set is retried automatically (see error SNAP0004)"
+            )
         yield Problem(Severity.WARNING, failure, advice)
+    if findings.snapshot_shortfall_bytes:
+        # The amount is left to the advice, so that the problem stays the same as it changes.
+        yield Problem(
+            Severity.WARNING,
+            f"the local disk of {name} is running out of space for snapshot sets",
+            f"free at least {-(-findings.snapshot_shortfall_bytes // MIB)} MiB on the volume of "
+            "its data directory: enlarge the volume, or purge completed invocations. Sets fail "
+            "once a copy of the largest partition no longer fits (see error SNAP0004)",
+        )
     halted = [
         part.partition
         for part in status.partitions

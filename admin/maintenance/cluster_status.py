@@ -153,6 +153,8 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     # None unless a snapshot set is overdue.
     late_sets: PeriodicStatistics | None = None
     is_set_required_for_trimming: bool = False
+    # How much more disk space should be free for snapshot sets.
+    snapshot_shortfall_bytes: int = 0
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -139,6 +139,7 @@ class MaintenanceService:
             is_set_required_for_trimming=(
                 self._cluster is not None and self._cluster.is_set_required_for_trimming
             ),
+            snapshot_shortfall_bytes=self._runtime.disk_space.statistics().snapshot_shortfall_bytes,
         )
         return read_cluster_status(self._runtime, self._addresses, findings)
 

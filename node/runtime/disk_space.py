@@ -29,6 +29,7 @@ from perdure.node.partition.gateway import LocalPartition
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.compactor import CompactionPorts, Compactor, CompactorStatistics
 from perdure.node.runtime.recovery import StoragePorts
+from perdure.node.snapshots.status import space_for_sets
 from perdure.storage.compaction import Usage
 
 log = logger("node")
@@ -49,6 +50,8 @@ class DiskStatistics(msgspec.Struct, frozen=True):
     is_short: bool = False
     tables: dict[int, Usage] = {}
     compactor: CompactorStatistics = CompactorStatistics()
+    # How much more should be free for snapshot sets. Always 0 without a destination.
+    snapshot_shortfall_bytes: int = 0
 
 
 class DiskSpace:
@@ -72,7 +75,10 @@ class DiskSpace:
         self._writer: WalWriter
         self._partitions = partitions
         self.compactor = Compactor(compaction, ports.storage_thread, self._check, ports.on_failure)
-        self._free_bytes = self._reserve_bytes = 0
+        # Abandons a snapshot set that lacks room, and returns the space that its copies use. None
+        # if the node takes no snapshots.
+        self.check_copies: Callable[[], int] | None = None
+        self._free_bytes = self._available_bytes = self._reserve_bytes = 0
         self._timer = Timer()
         self.is_short = self._is_rejecting = False
 
@@ -90,9 +96,11 @@ class DiskSpace:
         """Measures the free space, and starts or stops rejecting new work accordingly."""
         if not self._tables:
             return
+        copies_bytes = self.check_copies() if self.check_copies is not None else 0
         self._free_bytes = self.ports.disk.free_bytes()
-        # The reserve includes room for a compaction's copy.
-        available = self._free_bytes + self.compactor.borrowed_bytes()
+        # The reserve includes room for a compaction's copy, and a set gives up its own on demand.
+        available = self._free_bytes + self.compactor.borrowed_bytes() + copies_bytes
+        self._available_bytes = available
         is_short = available < self._reserve_bytes + (DISK_RESUME_BYTES if self.is_short else 0)
         is_rejecting = is_short or self._is_cluster_full()
         if is_rejecting != self._is_rejecting:
@@ -123,12 +131,15 @@ class DiskSpace:
 
     def statistics(self) -> DiskStatistics:
         tables = {int(partition): store.usage for partition, store in self._tables.items()}
+        wanted = self._reserve_bytes + space_for_sets([each.live_bytes for each in tables.values()])
+        takes_sets = bool(tables) and self.check_copies is not None
         return DiskStatistics(
             self._free_bytes,
             self._reserve_bytes,
             self.is_short,
             tables,
             self.compactor.statistics(),
+            max(wanted - self._available_bytes, 0) if takes_sets else 0,
         )
 
     def close(self) -> None:

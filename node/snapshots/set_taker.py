@@ -26,7 +26,6 @@ from perdure.node.snapshots.pruning.retention import OldSets
 from perdure.node.snapshots.retained_sets import RetainedSets
 from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.consistent_cut import take_cut
-from perdure.node.snapshots.sets.writer import discard_images
 
 if TYPE_CHECKING:  # Only clusters load these modules.
     from perdure.node.snapshots.sets.cluster_snapshot import Freeze
@@ -152,13 +151,13 @@ class SetTaker:
             for item in held:
                 item.tables.release()
             raise
-        images = await self._writer.copy(held)
+        copies = await self._writer.copy(held)
         try:
             pinned = await self._retained.retire(series)
         except BaseException:  # bulkhead: deletes the copies, then raises the error again
-            discard_images(images)
+            copies.discard()
             raise
-        return await self._writer.store(held, images, pinned), registers, cut
+        return await self._writer.store(held, copies, pinned), registers, cut
 
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
         """Checks that a new set's snapshots are all still published.

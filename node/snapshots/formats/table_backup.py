@@ -8,13 +8,14 @@ tests/simulation/harness/environment/table_backup.py.
 import os
 import shutil
 from collections.abc import Callable, Generator, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
 from perdure.core.errors import SnapshotDamaged
+from perdure.core.limits import MIB
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots.formats.row_chunks import Row
 from perdure.storage.disk import make_durable_folder, sync_path
@@ -25,6 +26,8 @@ from perdure.storage.lmdb_store import LmdbStore
 
 TABLES_FILE = "data.mdb"
 _UPPER = b"\xff"  # above all table numbers
+# Pinned tables report that they can't grow once this little of their memory map is left.
+_MAP_MARGIN_BYTES = 256 * MIB
 
 ImagePart = bytes | list[Row]
 """One piece of a downloaded snapshot: table file bytes (format 1) or a list of rows (format 2)."""
@@ -51,7 +54,7 @@ class TableImage(Protocol):
         ...
 
     def discard(self) -> None:
-        """Deletes the image and its file."""
+        """Deletes the image and its file. This is idempotent, and any thread may call it."""
         ...
 
 
@@ -64,6 +67,21 @@ class TableBackup(Protocol):
     @property
     def size(self) -> int:
         """The disk space needed for a copy, in bytes."""
+        ...
+
+    @property
+    def copied_bytes(self) -> int:
+        """The disk space that a copy in progress uses so far."""
+        ...
+
+    @property
+    def grown_bytes(self) -> int:
+        """How much the tables' file has grown since the view was opened."""
+        ...
+
+    @property
+    def can_grow(self) -> bool:
+        """False if flushes may soon have to wait for the view to close."""
         ...
 
     def copy(self) -> TableImage:
@@ -125,6 +143,23 @@ class LmdbTableBackup:
         self._backup: LmdbBackup = env.begin_backup()
         self._scratch = scratch
         self.size = self._backup.copy_bytes
+        self._file_bytes = env.usage.file_bytes
+
+    @property
+    def copied_bytes(self) -> int:
+        with suppress(OSError):  # not created yet
+            return (self._scratch / TABLES_FILE).stat().st_size
+        return 0
+
+    @property
+    def grown_bytes(self) -> int:
+        return self._env.usage.file_bytes - self._file_bytes
+
+    @property
+    def can_grow(self) -> bool:
+        # The headroom is small only if a compaction kept the map from being enlarged.
+        headroom = self._backup.map_bytes - self._file_bytes
+        return headroom - self.grown_bytes > min(_MAP_MARGIN_BYTES, headroom // 2)
 
     def copy(self) -> FolderImage:
         try:

@@ -125,8 +125,8 @@ class SnapshotBarrier:
         self._end(cut)
         self._writer.is_busy = True
         try:
-            images = await self._writer.copy(held)
-            return await self._writer.store(held, images, pinned)
+            copies = await self._writer.copy(held)
+            return await self._writer.store(held, copies, pinned)
         finally:
             self._writer.is_busy = False
 

@@ -190,7 +190,7 @@ class SnapshotRepository:
             if image.meta.apply_version < INCREMENTAL_SNAPSHOTS:
                 return await self._upload_file(image, id)
             return await self._upload_rows(image, id)
-        except PerdureError:
+        except (PerdureError, asyncio.CancelledError):
             self._failed_uploads.append((image.meta.partition, image.meta.applied_lsn, id))
             raise
 

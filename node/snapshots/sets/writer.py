@@ -1,11 +1,10 @@
 """Writes snapshots of the partitions that this node leads.
 
-Tables are copied in the background, one partition at a time, and then uploaded and published.
-Unchanged partitions are skipped, and superseded snapshots are deleted after a grace period.
+Tables are copied in the background (``copies.py``), and then uploaded and published. Unchanged
+partitions are skipped, and superseded snapshots are deleted after a grace period.
 ``scheduler.py`` decides when to take snapshots.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -13,14 +12,14 @@ import msgspec
 
 from perdure.core.clock import Clock
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign, SnapshotsUnavailable
-from perdure.core.executor import Executor, submit_to_executor
+from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
+from perdure.core.limits import SNAPSHOT_GRACE_MS
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.formats.snapshot_format import Latest, Retained, SetMember, SnapshotSet
-from perdure.node.snapshots.formats.table_backup import TableImage
 from perdure.node.snapshots.policy import Published
 from perdure.node.snapshots.sets.consistent_cut import HeldPartition, Hold
+from perdure.node.snapshots.sets.copies import CopyPorts, SetCopies
 from perdure.node.snapshots.sets.repository import SnapshotRepository
 
 # Shortest interval between searches for unused packs. Each reads all manifests of a partition.
@@ -46,6 +45,7 @@ class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):
     on_archived: Callable[[PartitionId, int], None] = lambda _partition, _lsn: None
     # True if no other node publishes snapshots for this cluster.
     is_single_node: bool = True
+    node_name: str = "this node"
 
 
 def pinned_by(sets: Sequence[SnapshotSet]) -> frozenset[str]:
@@ -63,6 +63,9 @@ class SnapshotWriter:
         self.is_busy = False  # True during a cluster-wide snapshot.
         # Returns True while this node has yet to follow a recovery into a new generation.
         self.is_generation_outdated: Callable[[], bool] = lambda: False
+        # Returns the space that a compaction is using. The reserve already includes it.
+        self.compaction_bytes: Callable[[], int] = lambda: 0
+        self._copies: SetCopies | None = None  # those of the latest set
         self._loaded_epochs: dict[int, int] = {}
         self._rejection: SnapshotForeign | None = None
         self._evicted: list[tuple[float, int, Retained]] = []
@@ -128,55 +131,58 @@ class SnapshotWriter:
         self._evicted.clear()
         self._unpruned.clear()
 
-    async def copy(self, held: Sequence[HeldPartition]) -> dict[int, TableImage]:
-        """Copies the tables of each partition that has changed since its last snapshot.
+    async def copy(self, held: Sequence[HeldPartition]) -> SetCopies:
+        """Starts copying the partitions that have changed since their last snapshot.
 
-        Returns the local copies by partition. All held tables are released, even after an error.
+        Pass the result to ``store``, or discard it. After an error, all tables are released.
         """
-        images: dict[int, TableImage] = {}
-        waiting = list(held)
-        try:
-            for item in held:
-                latest = self.latest.get(item.partition)
-                if latest is not None and latest.newest_lsn == item.lsn:
-                    waiting.remove(item)
-                    item.tables.release()
-            while waiting:
-                self._check_free_space(waiting)
-                item = waiting.pop(0)  # the copy releases it
-                images[item.partition] = await self._copy_one(item)
-        except BaseException:  # bulkhead: releases all tables, then raises the error again
-            for item in waiting:
+        ports, changed = self.ports, list[HeldPartition]()
+        for item in held:
+            latest = self.latest.get(item.partition)
+            if latest is not None and latest.newest_lsn == item.lsn:
                 item.tables.release()
-            discard_images(images)
+            else:
+                changed.append(item)
+        copy_ports = CopyPorts(
+            thread=ports.copy_thread,
+            free_bytes=lambda: ports.free_bytes() + self.compaction_bytes(),
+            reserve_bytes=ports.reserve_bytes,
+            node_name=ports.node_name,
+        )
+        copies = self._copies = SetCopies(copy_ports, changed)
+        try:
+            await copies.start()
+        except BaseException:  # bulkhead: releases all tables, then raises the error again
+            copies.discard()
             raise
-        return images
+        return copies
 
     async def store(
-        self,
-        held: Sequence[HeldPartition],
-        images: dict[int, TableImage],
-        pinned: frozenset[str],
+        self, held: Sequence[HeldPartition], copies: SetCopies, pinned: frozenset[str]
     ) -> list[SetMember]:
-        """Uploads and publishes the ``images`` returned by ``copy``.
+        """Uploads and publishes the ``copies`` returned by ``copy``.
 
         Returns a snapshot for every partition in ``held``, reusing the previous one if the
         partition is unchanged. ``pinned`` contains the IDs of older snapshots that must stay
-        published. The images are always deleted, even after an error.
+        published. The copies are always discarded, even after an error.
 
         Raises:
             PerdureError: At least one snapshot couldn't be published.
         """
-        members: list[SetMember] = []
         try:
-            for item in held:
-                image = images.pop(item.partition, None)
-                members.append(
-                    SetMember(item.partition, await self._store_one(item, image, pinned))
-                )
+            return [
+                SetMember(item.partition, await self._store_one(item, copies, pinned))
+                for item in held
+            ]
         finally:
-            discard_images(images)
-        return members
+            copies.discard()
+
+    def check_copies(self) -> int:
+        """Abandons the current set if it lacks room. Returns the disk space that its copies use."""
+        if self._copies is None:
+            return 0
+        self._copies.check()
+        return self._copies.used_bytes
 
     async def delete_evicted(self) -> None:
         """Deletes superseded snapshots whose grace period is over.
@@ -207,52 +213,17 @@ class SnapshotWriter:
             await self.ports.repository.prune_packs(partition)
             self._unpruned.remove(partition)
 
-    def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
-        """Checks that there is enough disk space to copy the tables.
-
-        The copies must leave the reserved space free. Otherwise, the node would reject new work
-        until the upload finished.
-
-        Raises:
-            SnapshotsUnavailable: The copies wouldn't fit.
-        """
-        needed, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
-        reserve = self.ports.reserve_bytes()
-        if free - needed < reserve:
-            raise SnapshotsUnavailable(
-                "there is not enough disk space to copy the tables in the data directory: they "
-                f"need {needed // MIB + 1} MiB, and {free // MIB} MiB are free, of which "
-                f"{reserve // MIB} MiB are reserved. Free some space"
-            )
-
-    async def _copy_one(self, item: HeldPartition) -> TableImage:
-        # A copy can't be interrupted, and releases its tables itself when it finishes.
-        copying = submit_to_executor(self.ports.copy_thread, item.tables.copy)
-        try:
-            return await asyncio.shield(copying)
-        except asyncio.CancelledError:
-            copying.add_done_callback(_discard_copy)
-            raise
-        except OSError as error:
-            raise SnapshotsUnavailable(
-                f"the tables of partition {item.partition} can't be copied: {error}"
-            ) from error
-
     async def _store_one(
-        self, item: HeldPartition, image: TableImage | None, pinned: frozenset[str]
+        self, item: HeldPartition, copies: SetCopies, pinned: frozenset[str]
     ) -> Retained:
-        """Uploads and publishes a copy of one partition's tables.
+        """Uploads and publishes one partition's tables, and returns the snapshot.
 
-        Returns the resulting snapshot. The local copy is deleted, and superseded snapshots are
-        scheduled for deletion. ``image`` is None for an unchanged partition, in which case the
-        previous snapshot is returned.
+        Superseded snapshots are scheduled for deletion. For an unchanged partition, the previous
+        snapshot is returned.
         """
-        if image is None:
+        if item.partition not in copies.partitions:
             return self.latest[item.partition].retained[0]
-        try:
-            upload = await self.ports.repository.upload(image)
-        finally:
-            image.discard()
+        upload = await copies.upload(item.partition, self.ports.repository.upload)
         outcome = await self.ports.repository.publish(item.partition, upload, pinned)
         self.latest[item.partition] = outcome.latest
         self.ports.on_archived(item.partition, outcome.latest.archived_lsn)
@@ -285,14 +256,3 @@ class SnapshotWriter:
 
 def _epoch_of(processor: Processor) -> int:
     return processor.store.applied_epoch
-
-
-def discard_images(images: dict[int, TableImage]) -> None:
-    """Deletes the local table copies in ``images``, leaving the dictionary empty."""
-    while images:
-        images.popitem()[1].discard()
-
-
-def _discard_copy(copying: "asyncio.Future[TableImage]") -> None:
-    if not copying.cancelled() and copying.exception() is None:
-        copying.result().discard()

@@ -10,7 +10,7 @@ from perdure.admin.maintenance.problem_types import Severity
 from perdure.admin.maintenance.problems import problems
 from perdure.cluster.protocol.failure_detector import BackupSettings
 from perdure.cluster.protocol.leadership import ReplicaState
-from perdure.node.snapshots.status import PeriodicStatistics
+from perdure.node.snapshots.status import NO_DISK_SPACE, PeriodicStatistics
 
 UNSET, USUAL = BackupSettings(0, 0), BackupSettings(7, 1)
 
@@ -63,3 +63,18 @@ def test_halted_partition_is_reported_if_it_stops_all_trimming(is_required):
     found = list(backup_problems(replace(status, partitions=(halted,), findings=findings)))
 
     assert ["no log can be trimmed" in each.what for each in found] == [True] * is_required
+
+
+@pytest.mark.parametrize(
+    "findings",
+    [
+        MaintenanceResults(snapshot_shortfall_bytes=1),
+        MaintenanceResults(snapshot_failure=f"SNAP0004: {NO_DISK_SPACE} in the data directory"),
+    ],
+)
+def test_lack_of_space_is_blamed_on_the_local_disk(findings):
+    (problem,) = problems(replace(cluster(), findings=findings))
+
+    assert problem.severity is Severity.WARNING
+    assert "local disk" in problem.what + problem.advice
+    assert "destination" not in problem.advice

@@ -57,3 +57,29 @@ def test_reserve_is_kept_for_finishing_and_purging(
         loop.run_until_complete(run())
     finally:
         loop.discard()
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "copies_mib", "shortfall_mib"),
+    [(100, 0, 0), (70, None, 0), (70, 0, 26), (10, 60, 26), (10, 90, 0)],
+)
+def test_space_that_a_set_can_give_back_counts_as_free(
+    free_mib: int, copies_mib: int | None, shortfall_mib: int
+) -> None:
+    node, loop = SimulatedNode(1), SimLoop(1)
+    life = CompactingLife(node, HEALED, loop)
+
+    async def run() -> None:
+        await life.boot()
+        disk_space = life.host.disk_space
+        if copies_mib is not None:
+            disk_space.check_copies = lambda: copies_mib * MIB
+        node.disk.capacity += free_mib * MIB - node.disk.free_bytes()
+        disk_space.measure()
+        assert not disk_space.is_short
+        assert disk_space.statistics().snapshot_shortfall_bytes // MIB == shortfall_mib
+
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.discard()

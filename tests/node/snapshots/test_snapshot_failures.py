@@ -238,7 +238,7 @@ def test_copies_leave_the_disk_reserve_free() -> None:
         with pytest.raises(SnapshotsUnavailable, match="1024 MiB are reserved"):
             await scheduler.create()
         assert (harness.copied, harness.held) == ([], [])
-        harness.free_bytes += 1 << 20
+        harness.free_bytes += 17 << 20
         await scheduler.create()
         assert harness.copied
 

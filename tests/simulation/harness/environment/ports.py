@@ -129,6 +129,7 @@ class SimTables(MemoryTables):
         self.disk = disk
         self.map_bytes = map_bytes
         self.refusals = 0  # number of commits that will fail because the disk is full
+        self.on_commit: Callable[[], None] = lambda: None
 
 
 class SimStore(MemoryStore):
@@ -162,6 +163,7 @@ class SimStore(MemoryStore):
         ):
             tables.rows = before
             raise MapFull
+        tables.on_commit()
         tables.disk.step()  # … or after it, never in the middle
 
     def start_over(self) -> bool:

@@ -38,7 +38,10 @@ class SimImage:
 
 
 class SimHeldTables:
-    """One committed state of the tables."""
+    """One committed state of the tables. ``limited_disk.py`` adds what pinning it costs."""
+
+    copied_bytes = grown_bytes = 0
+    can_grow = True
 
     def __init__(self, tables: SimTables) -> None:
         self._rows = tables.committed
