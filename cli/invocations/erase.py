@@ -60,6 +60,9 @@ def erase(context: CliContext, /, **options: Any) -> None:
     Matching invocations that are still running are killed. It is safe to run the command again.
     Exits with code 1 if the erasure is incomplete, or if --compact or --status finds that the data
     is still present in files.
+
+    Each erasure reads every stored invocation, which can take minutes on a large node. To erase
+    many objects, repeat --object in one command, up to 1,000 times: they share those reads.
     """
     labels, objects, client = options["label"], options["objects"], context.client
     if options["status"] == bool(labels or objects):

@@ -14,8 +14,10 @@ from tests.support.polling import wait_for
 
 from perdure.admin.api.dashboard import overview
 from perdure.admin.api.erasure import erase as erasure
+from perdure.admin.api.erasure import searches
 from perdure.admin.api.http.job_registry import JobFailure
 from perdure.admin.maintenance import scrub_progress
+from perdure.core.ids import format_invocation_id
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config
 from perdure.node.runtime import scrubber
@@ -38,6 +40,31 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         yield server
     finally:
         server.stop()
+
+
+@pytest.mark.long
+def test_objects_in_one_erasure_share_the_reads_of_all_invocations(
+    node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def count_reads(keys: list[str], *, dry_run: bool = False) -> int:
+        """Erases the objects, and returns how often an unrelated invocation was read."""
+        read_ids.clear()
+        objects = [{"service": "Keyed", "key": key} for key in keys]
+        report = node.admin("POST", AT, {"objects": objects, "dry_run": dry_run}).json()
+        assert (report["invocations"], report["failures"]) == (len(keys), [])
+        return read_ids.count(ids["other"])
+
+    def record_link(search, id, row):
+        read_ids.append(format_invocation_id(id))
+        return link(search, id, row)
+
+    ids = {key: node.send(f"/Keyed/{key}/put/send", STREET) for key in (*"abcde", "other")}
+    for id in ids.values():
+        node.wait_status(id, "completed")
+    read_ids, link = list[str](), searches._link
+    monkeypatch.setattr(searches, "_link", record_link)
+    assert count_reads([*"abcde"], dry_run=True) == 1
+    assert count_reads(["a"]) == count_reads([*"bcde"]) == 2
 
 
 @pytest.mark.long
