@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TypeVar
 
@@ -229,11 +229,12 @@ class LmdbStore:
 
     def _double_map(self) -> bool:
         # Growing moves the map, so no transaction may be open, not even a reader.
-        with self._snapshots_lock:
+        with self._snapshots_lock, ExitStack() as read_locks:
             if self._backup_count:
                 return False
             self._reader.close()
             for snapshot in self._snapshots:
+                read_locks.enter_context(snapshot.read_lock)  # or a read would find it closed
                 snapshot.release()
             self._readahead.detach()
             self._env.set_mapsize(self._env.info()["map_size"] * 2)
@@ -370,7 +371,11 @@ class LmdbStore:
 
 
 class LmdbSnapshot:
-    """A ``Snapshot`` backed by a read transaction. All snapshots of a store share one lock.
+    """A ``Snapshot`` backed by a read transaction.
+
+    All snapshots of a store share one lock for opening and closing. A read holds only its own
+    snapshot's ``read_lock``, so the event loop can use the store while a thread waits for the disk.
+    Take the shared lock first.
 
     Snapshots are mostly used for scans, so readahead stays on while one is open.
     """
@@ -387,6 +392,7 @@ class LmdbSnapshot:
         self._readahead = readahead
         self._peers = peers
         self._lock = lock
+        self.read_lock = threading.RLock()
         self._report_damage = report_damage
         self._reader: RowReader | None = None
         with lock:
@@ -414,14 +420,15 @@ class LmdbSnapshot:
 
     def release(self) -> None:
         """Ends the read transaction. The caller must hold the shared lock."""
-        if self._reader is not None:
-            self._reader.close()
-            self._reader = None
-            self._readahead.release()
+        with self.read_lock:
+            if self._reader is not None:
+                self._reader.close()
+                self._reader = None
+                self._readahead.release()
 
     def _read(self, read: Callable[[RowReader], T]) -> T:
         try:
-            with self._lock:
+            with self.read_lock:
                 if self._reader is None:
                     raise PartitionUnavailable("the tables are closed because the node is stopping")
                 return read(self._reader)

@@ -105,6 +105,22 @@ def test_event_loop_runs_while_the_tables_are_read(run: Run) -> None:
     run(check)
 
 
+def test_store_stays_usable_during_a_read(run: Run) -> None:
+    async def check(node: Node) -> None:
+        transfer = node.start_transfer()
+        await node.wait_for_read()
+        many = [(b"\2%04d" % number, b"\1") for number in range(lmdb_store.LMDB_REOPEN_ROWS)]
+        node.tables.commit([], [], many)
+        node.tables.refresh()
+        assert node.tables.peek(many[0][0], bytes) == b"\1"
+        with closing(node.tables.snapshot()) as other:
+            assert other.get(many[0][0]) == b"\1"
+        node.gate.set()
+        assert await transfer == ROWS
+
+    run(check)
+
+
 def test_digest_is_dropped_if_the_map_grows_before_its_first_read(run: Run) -> None:
     """It would describe a later commit, and the replica would appear to have diverged."""
 
