@@ -237,6 +237,13 @@ SNAPSHOT_CHUNKS_TARGET = 1_024
 SNAPSHOT_TRANSFERS_MAX = 2
 # The highest configurable number of snapshots to retain per partition.
 SNAPSHOTS_RETAINED_MAX = 1_000
+# What ``auto`` means in ``snapshots.interval`` and ``snapshots.records``, unless the set may wait.
+SET_INTERVAL_MS = 15 * 60_000
+SET_RECORDS = 100_000
+# A set waits for this multiple of the previous one's duration, so sets take a tenth of the time.
+SET_WAIT_FACTOR = 10
+# It waits less if the retained sets would span more than this, because scrubs wait for all of them.
+SET_HISTORY_MS_MAX = 6 * 3_600_000
 # Timeout for flushing all partitions to create a consistent cut.
 SNAPSHOT_CUT_MS = 30_000
 # Continuous backup uploads an increment early once it reaches this size.

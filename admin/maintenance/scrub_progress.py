@@ -34,7 +34,7 @@ def estimate_wait_ms(
     # Imported here, so that a node without snapshots doesn't load the object stores at startup.
     from perdure.node.runtime.snapshot_setup import trim_policy
 
-    policy, snapshots = trim_policy(node.config), node.config.snapshots
+    policy = trim_policy(node.config)
     if scrub_target == "log" and policy.mode is DurabilityMode.NONE:
         return None
     if is_forced:
@@ -42,9 +42,9 @@ def estimate_wait_ms(
     wait_ms = policy.delay_ms if scrub_target == "log" else 0
     if node.snapshotter is None:
         return wait_ms
-    if snapshots.interval_ms is None:
+    if (interval_ms := node.snapshotter.interval_ms) is None:
         return None
-    return wait_ms + (node.snapshotter.retain + 1) * (snapshots.interval_ms + SCRUB_PAUSE_MS_MAX)
+    return wait_ms + (node.snapshotter.retain + 1) * (interval_ms + SCRUB_PAUSE_MS_MAX)
 
 
 def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:

@@ -596,8 +596,8 @@ PERIODIC: tuple[Row[PeriodicStatistics], ...] = (
     ),
     gauge(
         "perdure_snapshots_interval_seconds",
-        "The configured time between snapshot sets, or 0 for never. Absent on a single node with "
-        "continuous backup.",
+        "The interval between snapshot sets, or 0 for never. With `auto`, this is the longest that "
+        "the next set may wait. Absent on a single node with continuous backup.",
         lambda s: (s.interval_ms or 0) / 1000,
     ),
 )

@@ -43,7 +43,7 @@ The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
   hourly statistics count the same invocations, but their failures also include `rejected`.
 - `perdure_invocations_paused` counts the invocations that won't continue until they are resumed.
 - If you use snapshots, `perdure_snapshots_is_sound` must be 1. `perdure_snapshots_set_lag_seconds`
-  should barely exceed `snapshots.interval`. With continuous backup, watch
+  should barely exceed `perdure_snapshots_interval_seconds`. With continuous backup, watch
   `perdure_snapshots_backup_lag_seconds` instead, which should stay within a few seconds.
 """
 _SECTIONS = (

@@ -28,6 +28,8 @@ from perdure.core.limits import (
     QUERY_TIMEOUT_MS,
     QUERY_TIMEOUT_MS_MAX,
     SERVER_IDLE_MS,
+    SET_INTERVAL_MS,
+    SET_RECORDS,
     SNAPSHOTS_RETAINED_MAX,
 )
 from perdure.core.secret import Secret
@@ -50,6 +52,7 @@ from perdure.node.config.stream_settings import StreamsConfig
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.value_types import (
     ADDRESS,
+    AUTO,
     BOOLEAN,
     CERTIFICATE_NAMES,
     COLLECTOR,
@@ -62,7 +65,9 @@ from perdure.node.config.value_types import (
     PATH,
     TEXT,
     URL,
+    Auto,
     Kind,
+    automatic,
     choice,
     count,
     duration,
@@ -267,11 +272,13 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         "two require the `cloud` extra. Clusters must not share a destination. With `none`, no "
         "snapshots are taken.",
     )
-    interval_ms: int | None = setting(
-        15 * _MINUTE_MS,
-        optional(duration(_SECOND_MS), "never"),
+    interval_ms: int | Auto | None = setting(
+        AUTO,
+        automatic(optional(duration(_SECOND_MS), "never"), SET_INTERVAL_MS),
         _WRITING,
-        "Time between snapshots. No snapshot is taken if nothing has changed. With `never`, "
+        "Time between snapshots. `auto` means 15 minutes, but allows up to three hours if "
+        "snapshots take long, continuous backup is working and `snapshots.records` is `auto` too. "
+        "No snapshot is taken if nothing has changed. With `never`, "
         "snapshots are taken only on request, when `snapshots.records` is reached, or when "
         "continuous backup needs one.",
     )
@@ -284,12 +291,13 @@ class SnapshotsConfig(msgspec.Struct, frozen=True, kw_only=True):
         "seconds. A snapshot is also taken whenever a single node starts, or a cluster's "
         "controller changes. `never` turns both off.",
     )
-    records: int | None = setting(
-        100_000,
-        optional(count(1, 1_000_000_000), "unlimited"),
+    records: int | Auto | None = setting(
+        AUTO,
+        automatic(optional(count(1, 1_000_000_000), "unlimited"), SET_RECORDS),
         _WRITING,
         "Take a snapshot once a partition has accumulated this many records since its last "
-        "snapshot.",
+        "snapshot. `auto` means 100,000, but allows more under the same conditions as "
+        "`snapshots.interval`.",
     )
     retain: int | None = setting(
         None,

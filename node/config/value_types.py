@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import Enum
 from ipaddress import IPv6Address
 from pathlib import Path
-from typing import Generic, TypeVar, cast
+from typing import Final, Generic, Literal, TypeVar, cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -30,6 +30,9 @@ _UNBOUNDED_MS = durations.DURATION_MS_MAX
 _TIME_SYNTAX = "a time with a UTC offset, such as '2026-01-31T12:00:00Z'"
 
 Json = str | int | float | bool | None | dict[str, str]
+
+Auto = Literal["auto"]
+AUTO: Final = "auto"
 
 
 class Kind(msgspec.Struct, Generic[T], frozen=True):
@@ -140,6 +143,30 @@ def optional(kind: Kind[T], word: str) -> Kind[T | None]:
         parse,
         lambda value: word if value is None else kind.show(value),
         lambda value: None if value is None else kind.json(value),
+        kind.range,
+    )
+
+
+def automatic(kind: Kind[T], usual: T) -> Kind[T | Auto]:
+    """Adds the keyword ``auto`` to an ``optional`` type, whose None means something else.
+
+    In JSON, ``auto`` appears as its ``usual`` value, so that programs always get the same type.
+    """
+
+    def parse(raw: object) -> T | Auto:
+        if isinstance(raw, str) and raw.strip().lower() == AUTO:
+            return AUTO
+        try:
+            return kind.parse(raw)
+        except ValueError as error:
+            raise ValueError(f"{error} or {AUTO!r}") from None
+
+    return Kind(
+        kind.name,
+        f"{kind.syntax} or {AUTO!r}",
+        parse,
+        lambda value: AUTO if value == AUTO else kind.show(cast(T, value)),
+        lambda value: kind.json(usual if value == AUTO else cast(T, value)),
         kind.range,
     )
 

@@ -30,12 +30,19 @@ from perdure.core.errors import (
 )
 from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
+from perdure.core.limits import (
+    SET_INTERVAL_MS,
+    SET_RECORDS,
+    SNAPSHOT_TRANSFERS_MAX,
+    TRIM_DELAY_MS,
+    TRIM_NEW_REPLICA_MS,
+)
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.apply_version import RECOVERED_GENERATIONS
 from perdure.node.config.model import Config, SnapshotsConfig
+from perdure.node.config.value_types import AUTO
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
@@ -132,6 +139,15 @@ def _open_destination(config: SnapshotsConfig, destination: str) -> ObjectStore:
             profile=config.aws_profile,
             is_path_style=config.path_style,
         )
+    )
+
+
+def snapshot_policy(config: SnapshotsConfig) -> SnapshotPolicy:
+    """Returns the rules for when a set is due."""
+    return SnapshotPolicy(
+        interval_ms=SET_INTERVAL_MS if config.interval_ms == AUTO else config.interval_ms,
+        records=SET_RECORDS if config.records == AUTO else config.records,
+        is_automatic=config.interval_ms == AUTO and config.records == AUTO,
     )
 
 
@@ -393,8 +409,7 @@ class NodeSnapshots:
             backup=self._backup,
         )
         config = self._config.snapshots
-        policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)
-        self.scheduler = SnapshotScheduler(ports, policy, config.destination or "")
+        self.scheduler = SnapshotScheduler(ports, snapshot_policy(config), config.destination or "")
         if coordinator is not None:
             coordinator.serve_requests(self.scheduler.create_for_peer)
         if not self._is_copy:

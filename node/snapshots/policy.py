@@ -15,9 +15,12 @@ from perdure.core.limits import (
     PUBLISH_RETRY_INITIAL_MS,
     PUBLISH_RETRY_MS_MAX,
     PUBLISH_ROUNDS_MAX,
+    SET_HISTORY_MS_MAX,
+    SET_WAIT_FACTOR,
     SNAPSHOT_ORPHAN_MS,
 )
 from perdure.core.retry import Backoff
+from perdure.engine.commands.apply_version import FEWER_SETS
 from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     Retained,
@@ -36,6 +39,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     interval_ms: int | None
     records: int | None
+    # True if the operator has chosen neither trigger, which lets a due set wait.
+    is_automatic: bool = False
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -49,6 +54,17 @@ class Progress(msgspec.Struct, frozen=True):
     since_ms: int
 
 
+class TailProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of continuous backup since the newest set."""
+
+    # The age of the set.
+    since_ms: int
+    # The uncompressed size of the increments that follow it.
+    size: int
+    # The age of the oldest change that a restore would lose.
+    lag_ms: int
+
+
 def is_due(policy: SnapshotPolicy, progress: Progress) -> bool:
     """Returns whether a snapshot is due. An unchanged partition never needs one."""
     if progress.new_records <= 0:
@@ -56,6 +72,32 @@ def is_due(policy: SnapshotPolicy, progress: Progress) -> bool:
     if policy.records is not None and progress.new_records >= policy.records:
         return True
     return policy.interval_ms is not None and progress.since_ms >= policy.interval_ms
+
+
+def longest_wait_ms(policy: SnapshotPolicy, document: SnapshotSet, retain: int) -> int:
+    """Returns the age that a set may reach before its successor stops waiting.
+
+    This depends only on the set and the settings, so all nodes of a cluster agree on it.
+    """
+    snapshots = [member.snapshot for member in document.members]
+    is_upgraded = all(each.apply_version >= FEWER_SETS for each in snapshots)
+    if not policy.is_automatic or document.log is None or not is_upgraded:
+        return 0
+    # An idle partition's snapshot may be older than the set.
+    took_ms = max(0, *(each.created_ms - document.created_ms for each in snapshots))
+    return min(SET_WAIT_FACTOR * took_ms, SET_HISTORY_MS_MAX // max(retain, RECENT_SETS_MIN))
+
+
+def may_wait(policy: SnapshotPolicy, newest: SnapshotSet, retain: int, tail: TailProgress) -> bool:
+    """Returns whether continuous backup can stand in for the next set, even if that is due."""
+    set_bytes = sum(member.snapshot.size for member in newest.members)
+    return (
+        tail.since_ms < longest_wait_ms(policy, newest, retain)
+        # This bounds the replay, and the log that a cluster retains for its oldest set.
+        and tail.size * max(retain, RECENT_SETS_MIN) < set_bytes
+        # Beyond this, sets are the better backup.
+        and tail.lag_ms < (policy.interval_ms or 0)
+    )
 
 
 # --- Publishing -----------------------------------------------------------------------------------
@@ -253,7 +295,7 @@ def series_of(
 
     A series lasts up to one interval, and only its last set is retained. Another start within that
     time begins an extra series if there is room, and otherwise joins the current one. A crash loop
-    therefore evicts older sets no faster than the schedule does.
+    therefore evicts at most one older set per interval.
     """
     if not recent:
         return Series()

@@ -184,6 +184,11 @@ class SnapshotScheduler:
         return self._repository.retain
 
     @property
+    def interval_ms(self) -> int | None:
+        """The longest interval after any of the recent sets, or None if sets aren't periodic."""
+        return self._timing.interval_after(self._retained.recent)
+
+    @property
     def sets(self) -> list[SnapshotSet]:
         """All existing sets, including pinned ones, newest first."""
         return self._retained.sets
@@ -332,7 +337,7 @@ class SnapshotScheduler:
                 await asyncio.sleep(self._ports.entropy.jitter(2 * SNAPSHOT_CHECK_MS) / 1000)
 
     async def _check_newest_if_due(self) -> None:
-        """Checks the newest set once per interval, because an idle node takes no new ones."""
+        """Checks the newest set once per interval, because no new one may replace it soon."""
         if not self._health.begin_check_if_due(self._policy.interval_ms):
             return
         if (coordinator := self._ports.coordinator) is not None:

@@ -3,6 +3,7 @@
 The thresholds come from ``policy.py``, and ``set_lag.py`` estimates the lag.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -10,7 +11,15 @@ from perdure.core.errors import PerdureError
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.continuous.backup_health import BackupHealth
 from perdure.node.snapshots.formats.saved_registers import is_worth_saving, registers_to_save
-from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due
+from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
+from perdure.node.snapshots.policy import (
+    Progress,
+    SnapshotPolicy,
+    TailProgress,
+    is_due,
+    longest_wait_ms,
+    may_wait,
+)
 from perdure.node.snapshots.retained_sets import RetainedSets
 from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.set_lag import SetLag
@@ -41,6 +50,7 @@ class SetTiming:
         self.is_scheduling = False  # A read-only copy never runs its scheduler.
         self._ports = ports
         self._writer = ports.writer
+        self._backup = ports.backup or ports.cluster_backup
         self._repository = ports.writer.ports.repository
         self._policy = policy
         self._retained = retained
@@ -56,7 +66,16 @@ class SetTiming:
     def on_set_saved(self) -> None:
         self._taken_at = self._ports.clock.monotonic()
 
+    def interval_after(self, sets: Sequence[SnapshotSet]) -> int | None:
+        """Returns the longest interval that may follow any of ``sets``, or None for never."""
+        policy, retain = self._policy, self._repository.retain
+        if policy.interval_ms is None or self._backup is None or not self._backup.is_active:
+            return policy.interval_ms
+        return max([policy.interval_ms, *(longest_wait_ms(policy, each, retain) for each in sets)])
+
     async def is_set_due(self) -> bool:
+        if self._policy.is_automatic and self._may_wait():
+            return False
         if (coordinator := self._ports.coordinator) is not None:
             is_behind = self._is_cluster_due(coordinator)
         else:
@@ -86,7 +105,8 @@ class SetTiming:
             lsns = {p: lsn - (lsn == self._applied_at_start.get(p)) for p, lsn in applied.items()}
         newest = self._retained.newest if self._health.damage is None else None
         lag_ms = self._lag.measure(newest, lsns, ports.clock.now_ms())
-        return PeriodicStatistics(lag_ms=lag_ms, interval_ms=self._policy.interval_ms)
+        interval_ms = self.interval_after(self._retained.sets[:1])
+        return PeriodicStatistics(lag_ms=lag_ms, interval_ms=interval_ms)
 
     async def observe_lag(self) -> None:
         """Looks for changes, so that the lag doesn't include the idle time before them."""
@@ -109,6 +129,22 @@ class SetTiming:
         # After a start, the lag includes the time for which the node was idle or down.
         waited_ms = min(lag.lag_ms, self._ports.age_ms(self._started_at))
         return lag if waited_ms > 2 * lag.interval_ms + grace_ms else None
+
+    def _may_wait(self) -> bool:
+        """Returns True while continuous backup can stand in for the next set.
+
+        A controller that writes no chain waits too, because a starting node is briefly one. If it
+        remains the controller, it takes a set to begin its own chain.
+        """
+        newest, backup = self._retained.newest, self._backup
+        if newest is None or backup is None or not backup.is_active:
+            return False
+        tail = TailProgress(
+            since_ms=self._since_ms(newest.created_ms),
+            size=backup.tail_bytes,
+            lag_ms=backup.statistics().lag_ms,
+        )
+        return may_wait(self._policy, newest, self._repository.retain, tail)
 
     def _is_first_set_due(self) -> bool:
         """Returns True if there is no set, or only one whose chain this node doesn't continue.

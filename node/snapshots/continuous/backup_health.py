@@ -67,7 +67,7 @@ class BackupHealth:
         return True
 
     async def check_newest(self) -> None:
-        """Checks the newest set without its increments, and records any damage."""
+        """Checks the newest set and its increments, and records any damage."""
         if (newest := self._ports.newest()) is not None:
             try:
                 await self._check_set(newest)
@@ -79,12 +79,9 @@ class BackupHealth:
         backup, newest = self._ports.backup, self._ports.newest()
         if backup is None or newest is None or newest.log is None or backup.needs_set(newest):
             return
-        pending = (p.number for p in backup.pending_positions() if p.chain == newest.log.chain)
-        check_tail = partial(check_increments, start=newest.log, end=min(pending, default=0))
         try:
             async with asyncio.timeout(SNAPSHOT_LAST_CHECK_MS / 1000):
                 await self._check_set(newest)
-                await self._repository.call(check_tail)
         except SnapshotDamaged as error:
             if newest == self._ports.newest():  # Otherwise, it may just have been retired.
                 self.note_damage(error)
@@ -132,3 +129,6 @@ class BackupHealth:
     async def _check_set(self, document: SnapshotSet) -> None:
         await self._repository.call(partial(check_reachable, document=document))
         await self.check_members(document)
+        if (backup := self._ports.backup) is not None and (start := document.log) is not None:
+            end = backup.stored_count(start.chain)
+            await self._repository.call(partial(check_increments, start=start, end=end))

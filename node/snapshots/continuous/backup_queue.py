@@ -38,6 +38,9 @@ class Chain(msgspec.Struct):
     has_set: bool = False
     next_number: int = 0
     stored_count: int = 0
+    # The size of all its closed increments, and of those that precede its newest saved set.
+    size: int = 0
+    size_at_set: int = 0
 
     @property
     def next_position(self) -> ChainPosition:
@@ -52,6 +55,7 @@ class Cut(msgspec.Struct, frozen=True):
     moment: Moment
     registers: SavedRegisters
     time_ms: int
+    chain_size: int
 
 
 class Queued(msgspec.Struct, frozen=True):
@@ -146,6 +150,7 @@ class BackupQueue:
             self.closed.append(Queued(chain, increment, self._newest, size))
             self._closed_bytes += size
             chain.next_number += 1
+            chain.size += size
         self._records, self._open_bytes, self._has_new_registers = [], 0, False
 
     def cut(self, name: str, registers: SavedRegisters) -> Cut:
@@ -155,11 +160,11 @@ class BackupQueue:
         """
         if self.chain is None:
             self.chain = Chain(name, self._newest)
-        time_ms = max(self._closed_ms, self._checked_ms)
-        return Cut(self.chain, self.chain.next_position, self._newest, registers, time_ms)
+        chain, time_ms = self.chain, max(self._closed_ms, self._checked_ms)
+        return Cut(chain, chain.next_position, self._newest, registers, time_ms, chain.size)
 
     def on_set_saved(self, cut: Cut) -> None:
-        cut.chain.has_set = True
+        cut.chain.has_set, cut.chain.size_at_set = True, cut.chain_size
         self._advance(cut.moment)
         self._advance(cut.chain.stored)
 

@@ -58,6 +58,17 @@ class ChainWriter(ABC):
         is_linked = chain and position and chain.has_set and position.chain == chain.name
         return self.is_active and not is_linked
 
+    @property
+    def tail_bytes(self) -> int:
+        """The size of the increments since this node's last set, or 0 if it writes no chain."""
+        chain = self._queue.chain
+        return chain.size - chain.size_at_set if chain is not None else 0
+
+    def stored_count(self, chain_name: str) -> int:
+        """Returns how many increments of a chain are stored, or 0 unless this node writes it."""
+        chain = self._queue.chain
+        return chain.stored_count if chain is not None and chain.name == chain_name else 0
+
     async def is_last_begun(self, document: SnapshotSet) -> bool:
         """Returns False if a later chain may be uploading increments before its first set."""
         return not self.needs_set(document)
