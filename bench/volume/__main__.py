@@ -20,9 +20,9 @@ from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
 from bench.rounds import say
 from bench.systems.restate_sdk import Perdure, Reference, reference_version
-from bench.volume import calls, device, log_files, operations, payloads
+from bench.volume import calls, device, full_node, log_files, operations, payloads
 from bench.volume.rows import Row, format_table
-from bench.volume.run import Run
+from bench.volume.run import FullNode, Run
 
 PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "servers": calls.measure_servers,
@@ -31,10 +31,16 @@ PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "log-files": log_files.measure_changes,
     "payloads": payloads.measure_payloads,
     "operations": operations.measure_operations,
+    "ageing": full_node.measure_ageing,
+    "full-node": full_node.measure_full_node,
+    "empty-node": full_node.measure_empty_node,
 }
+_FULL_NODE_PARTS = {"ageing", "full-node", "empty-node"}
+_ON_REQUEST = {"operations", *_FULL_NODE_PARTS}
 _WITH_REFERENCE = {"servers", "client"}
 _BASELINE = "b65174ce9"  # release 0.10.0, against which the targets are set
-_VOLUMES_MAX = 3
+_FULL_NODE_BASELINE = "b3558707"  # release 0.11.0
+_VOLUMES_MAX = 4
 
 
 def main() -> int:
@@ -62,14 +68,23 @@ def _parse() -> argparse.Namespace:
         "parts",
         nargs="*",
         metavar="PART",
-        help=f"of {', '.join(PARTS)} (default: all but the last)",
+        help=f"of {', '.join(PARTS)} (default: all but the last four)",
     )
     parser.add_argument("--quick", action="store_true", help="one short round, as a smoke test")
     parser.add_argument(
-        "--commit", default=_BASELINE, help="the commit to compare with (default: release 0.10.0)"
+        "--commit", help="the commit to compare with (default: release 0.10.0 or 0.11.0)"
+    )
+    parser.add_argument(
+        "--stored",
+        type=int,
+        help=f"the full node's invocations (default: {full_node.STORED}, or a 25th with --quick)",
+    )
+    parser.add_argument(
+        "--keep", type=Path, metavar="FOLDER", help="keep the full node's aged tables for reuse"
     )
     options = parser.parse_args()
-    options.parts = options.parts or [name for name in PARTS if name != "operations"]
+    options.parts = options.parts or [name for name in PARTS if name not in _ON_REQUEST]
+    options.stored = options.stored or full_node.STORED // (25 if options.quick else 1)
     if not set(options.parts) <= set(PARTS):
         parser.error(f"choose from {', '.join(PARTS)}")
     return options
@@ -78,8 +93,12 @@ def _parse() -> argparse.Namespace:
 def _measure(options: argparse.Namespace, work: Path) -> int:
     rows, failures = list[Row](), list[str]()
     with closing(Generator()) as generator, redirect_stdout(sys.stderr):
-        run = Run(work, generator, options.commit, options.quick)
+        node = FullNode(options.stored, (options.keep or work).resolve())
+        runs: dict[str, Run] = {}
         for name in options.parts:
+            baseline = _FULL_NODE_BASELINE if name in _FULL_NODE_PARTS else _BASELINE
+            commit = options.commit or baseline
+            run = runs.setdefault(commit, Run(work, generator, commit, options.quick, node))
             started = time.monotonic()
             try:
                 for row in PARTS[name](run):

@@ -34,10 +34,16 @@ _QUEUE = {"write_cache": "write through", "max_sectors_kb": "256", "read_ahead_k
 
 
 class Traffic(NamedTuple):
-    """What the kernel has sent to a device. Operations are reads and writes."""
+    """What the kernel has sent to a device."""
 
-    operations: int
+    reads: int
+    writes: int
+    bytes_read: int
     bytes_written: int
+
+    @property
+    def operations(self) -> int:
+        return self.reads + self.writes
 
 
 class Volume:
@@ -51,22 +57,32 @@ class Volume:
     def limit(self, limits: Limits) -> None:
         _set_limits(self._model, limits)
 
+    @contextmanager
+    def mount_at(self, folder: Path) -> Iterator[None]:
+        """Also mounts the volume at ``folder``, to count that folder's traffic separately."""
+        folder.mkdir()
+        _run("mount", "--bind", self.path, folder)
+        try:
+            yield
+        finally:
+            _run("umount", "--lazy", folder)
+
     def settle(self) -> Traffic:
         """Waits until background writes have ended, and returns the traffic so far."""
         deadline = time.monotonic() + READY_SECONDS
-        traffic, changed_at = self._read_traffic(), time.monotonic()
+        traffic, changed_at = self.read_traffic(), time.monotonic()
         while time.monotonic() - changed_at < _QUIET_SECONDS:
             if time.monotonic() > deadline:
                 raise BenchFailed(f"the volume was still busy after {READY_SECONDS:.0f} s")
             time.sleep(0.05)
-            if (latest := self._read_traffic()) != traffic:
+            if (latest := self.read_traffic()) != traffic:
                 traffic, changed_at = latest, time.monotonic()
         _run("sync", "--file-system", self.path)
-        return self._read_traffic()
+        return self.read_traffic()
 
-    def _read_traffic(self) -> Traffic:
+    def read_traffic(self) -> Traffic:
         fields = [int(each) for each in (_sysfs(self._device) / "stat").read_text().split()]
-        return Traffic(fields[0] + fields[4], fields[6] * _SECTOR_BYTES)
+        return Traffic(fields[0], fields[4], fields[2] * _SECTOR_BYTES, fields[6] * _SECTOR_BYTES)
 
 
 def check_available() -> None:

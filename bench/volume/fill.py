@@ -14,6 +14,7 @@ import sys
 import time
 import urllib.request
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -30,6 +31,7 @@ from bench.volume.mix import Mix
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.protocol import segment_chain
+from perdure.storage import lmdb_store
 from perdure.storage.data_directory import PARTITIONS_FOLDER, lock_folder, open_disk
 
 PROGRAM = ROOT / "bench" / "apps" / "stored_app.py"
@@ -79,7 +81,7 @@ def main() -> None:
     os.sync()
     lock.release()
     size = sum(file.stat().st_size for file in table_files(folder))
-    say(f"The tables take {size / 1e6:,.0f} MB, or {size / plan.stored:,.0f} bytes per invocation.")
+    say(f"{folder.name}: {size / 1e6:,.0f} MB, or {size / plan.stored:,.0f} bytes per invocation")
 
 
 def read_plan(folder: Path) -> Plan:
@@ -92,6 +94,15 @@ def node_folder(folder: Path) -> Path:
 
 def table_files(folder: Path) -> list[Path]:
     return sorted((folder / "data").glob(f"*/{PARTITIONS_FOLDER}/*/data.mdb"))
+
+
+def folder_bytes(folder: Path) -> int:
+    """Returns the size of the files in a folder, which a node may be changing."""
+    size = 0
+    for file in folder.rglob("*"):
+        with suppress(FileNotFoundError):
+            size += file.stat().st_size if file.is_file() else 0
+    return size
 
 
 def _create(folder: Path, plan: Plan) -> None:
@@ -112,7 +123,9 @@ def _create(folder: Path, plan: Plan) -> None:
 
 def _fill_partition(node: Path, plan: Plan, partition: int) -> int:
     """Continues a partition's history up to the present, and returns its last LSN."""
+    # Neither durability nor resident memory matters here, and both cost much time.
     lmdb.open = partial(lmdb.Environment, sync=False, metasync=False)  # type: ignore[assignment,misc]
+    lmdb_store.LMDB_COMMITS_PER_RELEASE = sys.maxsize
     gc.disable()
     store = open_store(node / PARTITIONS_FOLDER / str(partition), partition)
     mix, retention_ms = Mix(plan.stored), plan.retention_ms
@@ -135,7 +148,7 @@ def _fill_partition(node: Path, plan: Plan, partition: int) -> int:
         store.flush_inline()
         if time.monotonic() - reported_at > _PROGRESS_SECONDS:
             left = (now_ms - call_at_ms) / gap_ms
-            say(f"partition {partition}: {calls:,} calls written, {left:,.0f} to go")
+            say(f"{node.parents[1].name}/{partition}: {calls:,} calls written, {left:,.0f} to go")
             reported_at = time.monotonic()
             gc.collect()
     store.close()

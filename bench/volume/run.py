@@ -1,5 +1,6 @@
 """What the parts share: servers that each have a volume, and loads that must not fail."""
 
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property
@@ -34,12 +35,22 @@ class Side(NamedTuple):
         return self.load(path, body, round(per_s * seconds))._replace(arrivals_per_s=per_s)
 
 
+class FullNode(NamedTuple):
+    """The number of invocations that a full node stores, and where its aged tables are kept."""
+
+    stored: int
+    folder: Path
+
+
 class Run:
     """The options and the load generator of a run."""
 
-    def __init__(self, work: Path, generator: Generator, commit: str, is_quick: bool) -> None:
+    def __init__(
+        self, work: Path, generator: Generator, commit: str, is_quick: bool, full_node: FullNode
+    ) -> None:
         self.work = work
         self.commit = commit
+        self.full_node = full_node
         self._generator = generator
         self._is_quick = is_quick
 
@@ -49,7 +60,10 @@ class Run:
     @cached_property
     def checkouts(self) -> tuple[Path, Path]:
         """The working tree, and the commit that it is compared with."""
-        checkouts = (ROOT, export_commit(self.commit, self.work / "commit"))
+        checkouts = (
+            ROOT,
+            export_commit(self.commit, Path(tempfile.mkdtemp(dir=self.work), "commit")),
+        )
         for checkout in checkouts:
             check_imports(checkout)
             write_bytecode(checkout)
