@@ -91,7 +91,7 @@ _ADVICE = {
     "hypercorn",
     "META0102": "see `perdure deployments list`",
     "META0103": "see `perdure services list`",
-    "SNAP0004": "check snapshots.destination in `perdure config`, and the node's log",
+    "SNAP0004": "see `perdure cluster status` and the node's log",
 }
 _SECOND_NODE = (
     "a second node on this machine needs its own data directory and three ports, such as "

@@ -78,8 +78,9 @@ def backup_problems(status: ClusterStatus) -> Iterator[Problem]:
             Severity.WARNING,
             f"the local disk of {name} is running out of space for snapshot sets",
             f"free at least {-(-findings.snapshot_shortfall_bytes // MIB)} MiB on the volume of "
-            "its data directory: enlarge the volume, or purge completed invocations. Sets fail "
-            "once a copy of the largest partition no longer fits (see error SNAP0004)",
+            "its data directory: enlarge the volume, purge completed invocations, or try `perdure "
+            "disk compact`. Sets fail once a copy of the largest partition no longer fits (see "
+            "error SNAP0004)",
         )
     halted = [
         part.partition

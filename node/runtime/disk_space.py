@@ -39,6 +39,9 @@ DISK_CLEANUP_BYTES = 16 * MIB
 # New work is accepted again once this much is free above the reserve. The margin prevents flapping
 # as small log files are created and deleted.
 DISK_RESUME_BYTES = 16 * MIB
+# Compaction becomes urgent once snapshot sets lack this fraction (1/n) of the tables' size. That is
+# after the status has warned, and before sets fail.
+_URGENT_SHORTFALL_PARTS = 16
 
 
 class DiskStatistics(msgspec.Struct, frozen=True):
@@ -78,7 +81,7 @@ class DiskSpace:
         # Abandons a snapshot set that lacks room, and returns the space that its copies use. None
         # if the node takes no snapshots.
         self.check_copies: Callable[[], int] | None = None
-        self._free_bytes = self._available_bytes = self._reserve_bytes = 0
+        self._free_bytes = self._available_bytes = self._copies_bytes = self._reserve_bytes = 0
         self._timer = Timer()
         self.is_short = self._is_rejecting = False
 
@@ -96,10 +99,10 @@ class DiskSpace:
         """Measures the free space, and starts or stops rejecting new work accordingly."""
         if not self._tables:
             return
-        copies_bytes = self.check_copies() if self.check_copies is not None else 0
+        self._copies_bytes = self.check_copies() if self.check_copies is not None else 0
         self._free_bytes = self.ports.disk.free_bytes()
         # The reserve includes room for a compaction's copy, and a set gives up its own on demand.
-        available = self._free_bytes + self.compactor.borrowed_bytes() + copies_bytes
+        available = self._free_bytes + self.compactor.borrowed_bytes() + self._copies_bytes
         self._available_bytes = available
         is_short = available < self._reserve_bytes + (DISK_RESUME_BYTES if self.is_short else 0)
         is_rejecting = is_short or self._is_cluster_full()
@@ -131,15 +134,13 @@ class DiskSpace:
 
     def statistics(self) -> DiskStatistics:
         tables = {int(partition): store.usage for partition, store in self._tables.items()}
-        wanted = self._reserve_bytes + space_for_sets([each.live_bytes for each in tables.values()])
-        takes_sets = bool(tables) and self.check_copies is not None
         return DiskStatistics(
             self._free_bytes,
             self._reserve_bytes,
             self.is_short,
             tables,
             self.compactor.statistics(),
-            max(wanted - self._available_bytes, 0) if takes_sets else 0,
+            self._snapshot_shortfall_bytes(),
         )
 
     def close(self) -> None:
@@ -156,9 +157,23 @@ class DiskSpace:
         self._reserve_bytes = reserve_bytes(store.usage for store in self._tables.values())
         self._writer.wal.keep_free_bytes = self._reserve_bytes
         self.measure()
-        has_capacity = self.compactor.check(self._free_bytes, is_space_short=self.is_short)
+        is_urgent = self.is_short or self._are_sets_at_risk()
+        has_capacity = self.compactor.check(self._free_bytes, is_space_short=is_urgent)
         if not has_capacity or self._free_bytes < DISK_CLEANUP_BYTES:
             self._writer.release_space()
+
+    def _snapshot_shortfall_bytes(self) -> int:
+        if self.check_copies is None or not self._tables:
+            return 0
+        sizes = [store.usage.live_bytes for store in self._tables.values()]
+        return max(self._reserve_bytes + space_for_sets(sizes) - self._available_bytes, 0)
+
+    def _are_sets_at_risk(self) -> bool:
+        """Returns whether the next set may need the space that the files gained while pinned."""
+        if self._copies_bytes:  # A pinned file can't be freed.
+            return False
+        live_bytes = sum(store.usage.live_bytes for store in self._tables.values())
+        return self._snapshot_shortfall_bytes() > live_bytes // _URGENT_SHORTFALL_PARTS
 
     def _check_command(self, command: Command) -> None:
         is_exhausted = self._free_bytes < DISK_CLEANUP_BYTES

@@ -10,6 +10,7 @@ from tests.simulation.harness.node.simulated_node import HEALED, SimulatedNode
 from perdure.core.errors import DiskFull
 from perdure.core.limits import MIB
 from perdure.engine.commands.commands import Command, Effects, Kill, Purge
+from perdure.storage.compaction import Usage
 
 
 @pytest.mark.parametrize(
@@ -78,6 +79,34 @@ def test_space_that_a_set_can_give_back_counts_as_free(
         disk_space.measure()
         assert not disk_space.is_short
         assert disk_space.statistics().snapshot_shortfall_bytes // MIB == shortfall_mib
+
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.discard()
+
+
+@pytest.mark.parametrize(
+    ("room_mib", "copies_mib", "is_compacted"), [(160, 0, False), (140, 0, True), (140, 100, False)]
+)
+def test_growth_is_reclaimed_before_sets_run_out_of_space(
+    room_mib: int, copies_mib: int, is_compacted: bool
+) -> None:
+    node, loop = SimulatedNode(1), SimLoop(1)
+    life = CompactingLife(node, HEALED, loop)
+
+    async def run() -> None:
+        await life.boot()
+        await asyncio.sleep(5)  # of virtual time, in which the tables are migrated
+        disk_space = life.host.disk_space
+        before = disk_space.compactor.statistics().completed
+        disk_space.check_copies = lambda: copies_mib * MIB
+        for local in life.host.partitions:
+            local.processor.store.kv_store.usage = Usage(120 * MIB, 100 * MIB)
+        node.disk.capacity += (164 + room_mib - copies_mib) * MIB - node.disk.free_bytes()
+        await asyncio.sleep(10)
+        assert disk_space.statistics().snapshot_shortfall_bytes and not disk_space.is_short
+        assert (disk_space.compactor.statistics().completed > before) == is_compacted
 
     try:
         loop.run_until_complete(run())
