@@ -18,6 +18,7 @@ from perdure.storage.disk import sync_path
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_files import DATA_FILE, META_PAGES, open_environment, write_commit
 from perdure.storage.lmdb_rows import LAYOUT_KEY, Layout, RowReader, read_layout
+from perdure.storage.readahead import Readahead
 
 
 class LmdbBackup:
@@ -27,8 +28,12 @@ class LmdbBackup:
     memory map until the backup is released.
     """
 
-    def __init__(self, env: lmdb.Environment, end: Callable[[RowReader], None]) -> None:
+    def __init__(
+        self, env: lmdb.Environment, readahead: Readahead, end: Callable[[RowReader], None]
+    ) -> None:
         self._env = env
+        self._readahead = readahead
+        self._has_readahead = False
         self._end = end
         self._reader: RowReader | None = RowReader(env)
         stat = self._reader.txn.stat()
@@ -44,12 +49,19 @@ class LmdbBackup:
             raise OSError("the copy was cancelled because the tables were closed")
         return self._reader
 
+    def hold_readahead(self) -> None:
+        """Turns readahead on until ``release``. A backup that is only waiting doesn't need it."""
+        if self._reader is not None and not self._has_readahead:
+            self._has_readahead = True
+            self._readahead.hold()
+
     def copy_to(self, folder: Path) -> None:
         """Writes a compacted copy into an empty folder. This can be called from any thread.
 
         Raises:
             OSError: The disk is full or failed.
         """
+        self.hold_readahead()
         try:
             self._env.copy(str(folder), compact=True, txn=self.reader.txn)
         except lmdb.Error as error:
@@ -78,6 +90,8 @@ class LmdbBackup:
         """Ends the backup's read transaction. Calling this again does nothing."""
         reader, self._reader = self._reader, None
         if reader is not None:
+            if self._has_readahead:
+                self._readahead.release()
             self._end(reader)
 
 
@@ -92,6 +106,7 @@ class LmdbCompaction:
         replace_file: Callable[[lmdb.Environment, Path], None],
         end: Callable[[], bool],
     ) -> None:
+        backup.hold_readahead()
         self.missed = MissedChanges()
         self._env = env
         self._backup = backup

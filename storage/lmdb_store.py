@@ -73,6 +73,7 @@ class LmdbStore:
                 f"can't open the store at {folder}: {error}", is_damaged=isinstance(error, _DAMAGE)
             ) from error
         self.on_damaged: Callable[[StoreUnreadable], None] = lambda _: None
+        self.is_map_full = False  # true while a commit is waiting for a backup to end
         self._path = folder / DATA_FILE
         self._commits = self._compaction_count = 0
         self._is_compacting = False  # stays true until the replaced file is closed
@@ -152,6 +153,7 @@ class LmdbStore:
         if (compaction := self._compaction) is not None:
             compaction.missed.add(cleared, deleted, written)
         self._commits += 1
+        self.is_map_full = False
         self.usage = self._measure()
         if len(deleted) + len(written) >= LMDB_REOPEN_ROWS:
             self._has_page_pool = True
@@ -225,7 +227,8 @@ class LmdbStore:
         if (compaction := self._compaction) is not None:
             # Otherwise writes would wait for the whole copy.
             compaction.cancel("the tables had to grow")
-        return self._double_map()
+        self.is_map_full = not self._double_map()
+        return not self.is_map_full
 
     def _double_map(self) -> bool:
         # Growing moves the map, so no transaction may be open, not even a reader.
@@ -302,15 +305,13 @@ class LmdbStore:
             self._has_page_pool = False
 
     def _open_backup(self) -> LmdbBackup:
-        backup = LmdbBackup(self._env, self._end_backup)
+        backup = LmdbBackup(self._env, self._readahead, self._end_backup)
         self._backup_count += 1
-        self._readahead.hold()
         return backup
 
     def _end_backup(self, reader: RowReader) -> None:
         with self._snapshots_lock:
             reader.close()
-            self._readahead.release()
             self._backup_count -= 1
             if self._is_closing and not self._backup_count:
                 self._close_files()

@@ -169,6 +169,12 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         lambda n: n.runtime.disk.reserve_bytes,
     ),
     gauge(
+        "perdure_disk_snapshot_shortfall_bytes",
+        "How much more space should be free for snapshot sets. It is 0 if there is enough, or if "
+        "no destination is set.",
+        lambda n: n.runtime.disk.snapshot_shortfall_bytes,
+    ),
+    gauge(
         "perdure_tables_disk_bytes",
         "Disk space used by the tables of all partitions on this node.",
         lambda n: sum(each.file_bytes for each in n.runtime.disk.tables.values()),

@@ -379,6 +379,8 @@ class NodeSnapshots:
         if self._writer is None:
             return
         cluster = as_cluster(runtime)
+        runtime.disk_space.check_copies = self._writer.check_copies
+        self._writer.compaction_bytes = runtime.disk_space.compactor.borrowed_bytes
 
         def processors() -> list[Processor]:
             # On a single node halted partitions are included, so that no set is taken without them.
@@ -510,6 +512,7 @@ class NodeSnapshots:
                 reserve_bytes=lambda: reserve_bytes(env.usage for env in context.envs.values()),
                 clock=context.clock,
                 is_single_node=not config.is_clustered,
+                node_name=config.node_name,
             )
         )
 

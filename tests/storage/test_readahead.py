@@ -134,6 +134,10 @@ def test_long_scan_is_read_ahead(store: LmdbStore, cold, action, tmp_path: Path)
 
 def test_readahead_stays_on_until_its_last_user_ends(store: LmdbStore, tmp_path: Path) -> None:
     backup = store.begin_backup()
+    store.refresh()  # finds the enlarged map
+    assert not _has_readahead(tmp_path)  # A set may leave it waiting for many minutes.
+    (tmp_path / "copy").mkdir()
+    backup.copy_to(tmp_path / "copy")
     assert _has_readahead(tmp_path)
     snapshot = store.snapshot()
     store.commit([], [_LARGE_KEY], [])

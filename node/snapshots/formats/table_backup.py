@@ -157,6 +157,8 @@ class LmdbTableBackup:
 
     @property
     def can_grow(self) -> bool:
+        if self._env.is_map_full:  # One commit can be larger than the margin.
+            return False
         # The headroom is small only if a compaction kept the map from being enlarged.
         headroom = self._backup.map_bytes - self._file_bytes
         return headroom - self.grown_bytes > min(_MAP_MARGIN_BYTES, headroom // 2)
