@@ -165,8 +165,8 @@ def automatic(kind: Kind[T], usual: T) -> Kind[T | Auto]:
         kind.name,
         f"{kind.syntax} or {AUTO!r}",
         parse,
-        lambda value: AUTO if value == AUTO else kind.show(cast(T, value)),
-        lambda value: kind.json(usual if value == AUTO else cast(T, value)),
+        lambda value: AUTO if value == AUTO else kind.show(value),
+        lambda value: kind.json(usual if value == AUTO else value),
         kind.range,
     )
 

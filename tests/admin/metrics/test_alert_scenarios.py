@@ -198,6 +198,7 @@ QUIET: dict[tuple[str, str], Scenario] = {
         "perdure_build_info version=2": f"_x11 {steady(1)}",
     },
     ("SnapshotsOld", "periodic"): {SET_LAG: steady(700), SET_INTERVAL: steady(600)},
+    ("SnapshotsOld", "a large set waits"): {SET_LAG: steady(12_000), SET_INTERVAL: steady(10_800)},
     ("SnapshotsOld", "on demand"): {SET_LAG: steady(3600), SET_INTERVAL: steady(0)},
     ("LogNotTrimmed", "idle"): {
         "perdure_cluster_partition_trim_floor_age_seconds": steady(2 * DAY),
