@@ -185,8 +185,8 @@ class Process:
 
 
 def _cpu_ns(pid: int) -> int:
-    threads = Path(f"/proc/{pid}/task").iterdir()
-    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
+    # This is the clock that clock_getcpuclockid(3) returns. It includes threads that have exited.
+    return time.clock_gettime_ns(~pid << 3 | 2)
 
 
 def _arguments(pid: int) -> list[str]:

@@ -80,7 +80,7 @@ def main() -> None:
     asyncio.run(_restart_log(node, ends))
     os.sync()
     lock.release()
-    size = sum(file.stat().st_size for file in table_files(folder))
+    size = tables_bytes(folder)
     say(f"{folder.name}: {size / 1e6:,.0f} MB, or {size / plan.stored:,.0f} bytes per invocation")
 
 
@@ -94,6 +94,10 @@ def node_folder(folder: Path) -> Path:
 
 def table_files(folder: Path) -> list[Path]:
     return sorted((folder / "data").glob(f"*/{PARTITIONS_FOLDER}/*/data.mdb"))
+
+
+def tables_bytes(folder: Path) -> int:
+    return sum(file.stat().st_size for file in table_files(folder))
 
 
 def folder_bytes(folder: Path) -> int:

@@ -24,7 +24,7 @@ from bench.processes import ROOT, BenchFailed
 from bench.systems.program import Program
 from bench.volume.callers import Call, calling
 from bench.volume.device import Volume, mount_volume
-from bench.volume.fill import PROGRAM, folder_bytes, node_folder, table_files
+from bench.volume.fill import PROGRAM, folder_bytes, node_folder, table_files, tables_bytes
 from bench.volume.model import CLOUD, UNLIMITED
 from bench.volume.page_cache import PageCache, evict, page_cache
 from bench.volume.rows import Row, Target
@@ -95,10 +95,7 @@ class _Node(Program):
 
 
 def measure_ageing(run: Run) -> Iterator[Row]:
-    ours, commit = (
-        [sum(file.stat().st_size for file in table_files(folder)) / run.full_node.stored / 1e3]
-        for folder in _age(run)
-    )
+    ours, commit = ([tables_bytes(folder) / run.full_node.stored / 1e3] for folder in _age(run))
     yield Row("Aged tables per invocation, kB", ours, run.commit, commit)
 
 
