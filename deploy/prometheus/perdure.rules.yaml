@@ -193,6 +193,13 @@ groups:
         annotations:
           summary: "the newest snapshots of {{ $labels.cluster_name }} are {{ $value | humanizeDuration }} behind"
           description: "Only continuous backup, if it is working, has the changes of that period. Look for snapshots.failed in the logs."
+      - alert: PerdureSnapshotsLowOnDisk
+        expr: perdure_disk_snapshot_shortfall_bytes > 0
+        for: 15m
+        labels: { severity: warn }
+        annotations:
+          summary: "the local disk of {{ $labels.node_name }} is running out of space for snapshot sets"
+          description: "Enlarge the volume or purge completed invocations, to free at least {{ $value | humanize1024 }}B. Sets fail once a copy of the largest partition no longer fits."
   - name: perdure-cluster
     rules:
       - alert: PerdureClusterCritical

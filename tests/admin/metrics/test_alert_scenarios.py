@@ -78,6 +78,7 @@ THRESHOLDS = {
 MUST_BE_ZERO = {
     "PartitionHalted": "perdure_partitions_halted",
     "DiskFull": "perdure_wal_is_full",
+    "SnapshotsLowOnDisk": "perdure_disk_snapshot_shortfall_bytes",
     "WorkerFrozen": "perdure_worker_problems problem=frozen",
     "WorkerCrashLoop": "perdure_worker_problems problem=crash_loop",
     "StepsAbandoned": "perdure_worker_problems problem=abandoned_steps",
