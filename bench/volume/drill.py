@@ -201,8 +201,9 @@ def _run_command(*words: str) -> None:
 
 
 def _report(what: str, figure: float | str) -> None:
-    text = format_figure(figure) if isinstance(figure, float) else figure
-    print(format_row([what, f"{text:,}" if isinstance(text, int) else text]), flush=True)
+    if not isinstance(figure, str):
+        figure = f"{figure:,}" if isinstance(figure, int) else format_figure(figure)
+    print(format_row([what, figure]), flush=True)
 
 
 if __name__ == "__main__":

@@ -74,9 +74,10 @@ def main() -> None:
     plan, node = read_plan(folder), node_folder(folder)
     lock = lock_folder(node)
     with ProcessPoolExecutor(options.processes, get_context("spawn")) as pool:
-        # The partitions that were filled first fall behind while the others are filled.
-        for _ in range(1 + (plan.partitions > options.processes)):
-            ends = list(pool.map(partial(_fill_partition, node, plan), range(plan.partitions)))
+        fill = partial(pool.map, partial(_fill_partition, node, plan), range(plan.partitions))
+        ends = list(fill())
+        if plan.partitions > options.processes:  # The first partitions have fallen behind.
+            ends = list(fill())
     asyncio.run(_restart_log(node, ends))
     os.sync()
     lock.release()
@@ -128,7 +129,7 @@ def _create(folder: Path, plan: Plan) -> None:
 def _fill_partition(node: Path, plan: Plan, partition: int) -> int:
     """Continues a partition's history up to the present, and returns its last LSN."""
     # Neither durability nor resident memory matters here, and both cost much time.
-    lmdb.open = partial(lmdb.Environment, sync=False, metasync=False)  # type: ignore[assignment,misc]
+    lmdb.open = partial(lmdb.Environment, sync=False, metasync=False)  # type: ignore[assignment]
     lmdb_store.LMDB_COMMITS_PER_RELEASE = sys.maxsize
     gc.disable()
     store = open_store(node / PARTITIONS_FOLDER / str(partition), partition)
