@@ -127,3 +127,7 @@ def test_reloaded_tables_show_the_run_that_they_contain() -> None:
     assert store.journal.get(id, index_suffix(len(failed) - 1)) is None
     store.reload()
     assert store.journal.scan(id) == failed
+
+
+def test_journals_sort_last_so_that_their_pages_fill_up() -> None:
+    assert max(TableId) is TableId.FILED_JOURNAL
