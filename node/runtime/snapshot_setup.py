@@ -295,6 +295,7 @@ class NodeSnapshots:
         self._copies_folder = context.folder / COPIES_FOLDER
         self._transfer_threads = PoolExecutor("snapshots", SNAPSHOT_TRANSFERS_MAX + 1)
         self._copy_thread = PoolExecutor("copies", 1)
+        self._delete_thread = PoolExecutor("deletions", 1)
         self._scan_thread = PoolExecutor("downloads", 1)
         self._backup_thread = PoolExecutor("backup", 1)
         self._backup: ContinuousBackup | None = None
@@ -455,6 +456,7 @@ class NodeSnapshots:
         self._backup_thread.close()
         self._transfer_threads.close()
         self._copy_thread.close()
+        self._delete_thread.close()
         self._scan_thread.close()
 
     # --- Parts ----------------------------------------------------------------------------------
@@ -508,6 +510,7 @@ class NodeSnapshots:
                 repository=SnapshotRepository(ports, owner, config.snapshots.retain),
                 hold=hold,
                 copy_thread=self._copy_thread,
+                delete_thread=self._delete_thread,
                 free_bytes=context.disk.free_bytes,
                 reserve_bytes=lambda: reserve_bytes(env.usage for env in context.envs.values()),
                 clock=context.clock,

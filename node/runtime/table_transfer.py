@@ -244,7 +244,9 @@ class TableDownload:
                     parts = source.parts_downloaded
                     await asyncio.wait([first], timeout=STORE_SILENCE_MS / 1000)
                     is_silent = not first.done() and source.parts_downloaded == parts
-                    if is_silent and await self._try_holders(first_lsn, is_logged=True):
+                    # Waiting for room is normal, and in a restore no other node may have tables.
+                    is_stalled = not source.is_waiting_for_room(self._processor.partition)
+                    if is_silent and await self._try_holders(first_lsn, is_logged=is_stalled):
                         return True
             finally:
                 await cancel_and_wait(first)

@@ -53,6 +53,10 @@ class TableImage(Protocol):
         """Yields rows starting at the key ``lower``. Close the generator before calling again."""
         ...
 
+    def unlink(self) -> None:
+        """Makes way for the partition's next copy, and leaves the slow freeing to ``discard``."""
+        ...
+
     def discard(self) -> None:
         """Deletes the image and its file. This is idempotent, and any thread may call it."""
         ...
@@ -110,7 +114,8 @@ class FolderImage:
         self._source = source
         self._folder = folder
         self._file = (folder / TABLES_FILE).open("rb")
-        self.size = (folder / TABLES_FILE).stat().st_size
+        self._status = os.fstat(self._file.fileno())
+        self.size = self._status.st_size
 
     def read(self, size: int, offset: int) -> bytes:
         return os.pread(self._file.fileno(), size, offset)
@@ -126,9 +131,16 @@ class FolderImage:
                 self._source.check_entries(lower, 2)  # the last intact one, and the next
             raise
 
+    def unlink(self) -> None:
+        # This is quick because the file is open. The folder may already hold a later copy.
+        with suppress(OSError):
+            found = (self._folder / TABLES_FILE).stat()
+            if not self._file.closed and os.path.samestat(found, self._status):
+                shutil.rmtree(self._folder, ignore_errors=True)
+
     def discard(self) -> None:
+        self.unlink()
         self._file.close()
-        shutil.rmtree(self._folder, ignore_errors=True)
 
 
 class LmdbTableBackup:

@@ -33,8 +33,9 @@ from perdure.node.snapshots.formats.snapshot_files import (
     read_latest,
     read_usable_manifest,
 )
-from perdure.node.snapshots.formats.snapshot_format import Retained, SnapshotSet
+from perdure.node.snapshots.formats.snapshot_format import Manifest, Retained, SnapshotSet
 from perdure.node.snapshots.formats.table_backup import ImagePart
+from perdure.node.snapshots.restore.download_room import DownloadRoom
 from perdure.node.snapshots.restore.restored_cluster import RestoredFrom
 from perdure.node.snapshots.restore.restored_tail import RestoredTail
 from perdure.storage.kv_store import KeyValueStore
@@ -71,6 +72,10 @@ Unpack = Callable[[int, Iterator[ImagePart]], Unpacked]
 
 It may raise ``SnapshotDamaged`` or ``OSError``.
 """
+
+
+_Download = tuple[Unpacked, Callable[[], None]]
+"""Downloaded tables, and a function that releases their room once they have been deleted."""
 
 
 class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
@@ -143,7 +148,11 @@ class SnapshotSource:
         self._fingerprint = fingerprint
         self._free_bytes = free_bytes
         self._tail: RestoredTail | None = None  # kept until no search is running
-        self._searches = 0
+        self._room = DownloadRoom(free_bytes)
+
+    def is_waiting_for_room(self, partition: int) -> bool:
+        """Returns True if the partition's download is waiting for the disk, not for a store."""
+        return self._room.is_waiting(partition)
 
     async def rows(self, partition: int, lsn_min: int) -> AsyncGenerator[list[Row], None]:
         """Downloads a snapshot at ``lsn_min`` or later, and yields batches of rows in key order.
@@ -152,12 +161,11 @@ class SnapshotSource:
             SnapshotNotFound: No snapshot is recent enough.
             PerdureError: A snapshot exists but is unusable.
         """
-        self._searches += 1
         try:
-            image = await self._find(partition, lsn_min)
+            with self._room.want(partition):
+                image, release = await self._find(partition, lsn_min)
         finally:
-            self._searches -= 1
-            if not self._searches:
+            if not self._room.is_wanted:
                 self._tail = None
         try:
             lower = b""
@@ -168,9 +176,9 @@ class SnapshotSource:
                 lower = rows[-1][0] + b"\0"
                 yield [self._adopt(row) for row in rows]
         finally:
-            self._discard(image)
+            self._discard(image, release)
 
-    async def _find(self, partition: int, lsn_min: int) -> Unpacked:
+    async def _find(self, partition: int, lsn_min: int) -> _Download:
         failure: PerdureError | None = None
         newest = 0
         for source in self._sources:
@@ -192,31 +200,37 @@ class SnapshotSource:
             f"{newest or 'none'}"
         )
 
-    async def _get(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
+    async def _get(self, source: SnapshotStore, partition: int, retained: Retained) -> _Download:
+        manifest = await self._run(
+            partial(read_usable_manifest, source.store, partition, retained, source.fingerprint)
+        )
         tail = None
         if source.open_tail is not None and source.reach(partition, retained) > retained.lsn:
             tail = self._tail = self._tail or source.open_tail()
-        # A download can't be interrupted, so on cancellation we delete its result afterwards.
-        fetching = submit_to_executor(
-            self._threads, partial(self._fetch, source, partition, retained, tail)
-        )
+        release = await self._room.take(partition, manifest.size)
+        fetching = submit_to_executor(self._threads, partial(self._fetch, source, manifest, tail))
         try:
-            return await asyncio.shield(fetching)
-        except asyncio.CancelledError:
-            fetching.add_done_callback(self._discard_fetched)
+            return await asyncio.shield(fetching), release
+        except BaseException:  # bulkhead: frees the room, then raises the error again
+            # A download can't be interrupted, so on cancellation we delete its result afterwards.
+            fetching.add_done_callback(partial(self._discard_fetched, release))
             raise
 
-    def _discard_fetched(self, fetching: "asyncio.Future[Unpacked]") -> None:
+    def _discard_fetched(
+        self, release: Callable[[], None], fetching: "asyncio.Future[Unpacked]"
+    ) -> None:
         if not fetching.cancelled() and fetching.exception() is None:
-            self._discard(fetching.result())
+            self._discard(fetching.result(), release)
+        else:
+            release()
 
-    def _discard(self, image: Unpacked) -> None:
-        self._disk_threads.submit(image.discard, _ignore, _ignore)
+    def _discard(self, image: Unpacked, release: Callable[[], None]) -> None:
+        self._disk_threads.submit(image.discard, lambda _: release(), lambda _: release())
 
     def _fetch(
-        self, source: SnapshotStore, partition: int, retained: Retained, tail: RestoredTail | None
+        self, source: SnapshotStore, manifest: Manifest, tail: RestoredTail | None
     ) -> Unpacked:
-        manifest = read_usable_manifest(source.store, partition, retained, source.fingerprint)
+        partition = manifest.partition
         if self._free_bytes() - manifest.size < DISK_FREE_BYTES_MIN:
             # Otherwise every retry would fill the disk and block writes to the log.
             raise SnapshotsUnavailable(
@@ -255,10 +269,6 @@ class SnapshotSource:
 
     async def _run(self, job: Callable[[], T]) -> T:
         return await run_in_executor(self._threads, job)
-
-
-def _ignore(_: object) -> None:
-    """A no-op callback for background deletions, whose results and errors are ignored."""
 
 
 def _log_damaged(partition: int, snapshot: Retained, failure: PerdureError) -> None:

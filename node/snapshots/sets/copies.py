@@ -32,10 +32,29 @@ _MARGIN_STEPS = 4
 T = TypeVar("T")
 
 
+class CopyDeleter:
+    """Deletes copies in the background, because freeing a large file would stall the event loop."""
+
+    def __init__(self, thread: Executor) -> None:
+        self.pending_bytes = 0  # the disk space that is about to become free
+        self._thread = thread
+
+    def delete(self, image: TableImage) -> None:
+        """Removes a copy from its folder at once, and frees its space in the thread."""
+
+        def finish(_: object) -> None:
+            self.pending_bytes -= image.size
+
+        image.unlink()
+        self.pending_bytes += image.size
+        self._thread.submit(image.discard, finish, finish)
+
+
 class CopyPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The thread and the disk that a set's copies use."""
 
     thread: Executor
+    deleter: CopyDeleter
     free_bytes: Callable[[], int]
     reserve_bytes: Callable[[], int]
     # Appears in errors, because another node may report them.
@@ -121,7 +140,7 @@ class SetCopies:
         while self._waiting:
             self._waiting.pop().tables.release()
         while self._images:
-            self._images.popitem()[1].discard()
+            self._ports.deleter.delete(self._images.popitem()[1])
 
     @property
     def _margin_bytes(self) -> int:
@@ -173,7 +192,7 @@ class SetCopies:
         try:
             self._images[item.partition] = await asyncio.shield(copying)
         except asyncio.CancelledError:
-            copying.add_done_callback(_discard_copy)
+            copying.add_done_callback(self._discard_copy)
             raise
         except OSError as error:
             raise SnapshotsUnavailable(
@@ -184,7 +203,6 @@ class SetCopies:
             self._copying = None
         self._raise_if_abandoned()
 
-
-def _discard_copy(copying: "asyncio.Future[TableImage]") -> None:
-    if not copying.cancelled() and copying.exception() is None:
-        copying.result().discard()
+    def _discard_copy(self, copying: "asyncio.Future[TableImage]") -> None:
+        if not copying.cancelled() and copying.exception() is None:
+            self._ports.deleter.delete(copying.result())

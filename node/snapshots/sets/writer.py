@@ -19,7 +19,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.formats.snapshot_format import Latest, Retained, SetMember, SnapshotSet
 from perdure.node.snapshots.policy import Published
 from perdure.node.snapshots.sets.consistent_cut import HeldPartition, Hold
-from perdure.node.snapshots.sets.copies import CopyPorts, SetCopies
+from perdure.node.snapshots.sets.copies import CopyDeleter, CopyPorts, SetCopies
 from perdure.node.snapshots.sets.repository import SnapshotRepository
 
 # Shortest interval between searches for unused packs. Each reads all manifests of a partition.
@@ -36,6 +36,8 @@ class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):
     hold: Hold
     # Copies tables, one partition at a time.
     copy_thread: Executor
+    # Frees the copies of unfinished sets, even while ``copy_thread`` is busy.
+    delete_thread: Executor
     # Returns the free space on the disk that holds the copies.
     free_bytes: Callable[[], int]
     # Returns how much of that space the copies must leave free.
@@ -66,6 +68,7 @@ class SnapshotWriter:
         # Returns the space that a compaction is using. The reserve already includes it.
         self.compaction_bytes: Callable[[], int] = lambda: 0
         self._copies: SetCopies | None = None  # those of the latest set
+        self._deleter = CopyDeleter(ports.delete_thread)
         self._loaded_epochs: dict[int, int] = {}
         self._rejection: SnapshotForeign | None = None
         self._evicted: list[tuple[float, int, Retained]] = []
@@ -145,7 +148,10 @@ class SnapshotWriter:
                 changed.append(item)
         copy_ports = CopyPorts(
             thread=ports.copy_thread,
-            free_bytes=lambda: ports.free_bytes() + self.compaction_bytes(),
+            deleter=self._deleter,
+            free_bytes=lambda: (
+                ports.free_bytes() + self.compaction_bytes() + self._deleter.pending_bytes
+            ),
             reserve_bytes=ports.reserve_bytes,
             node_name=ports.node_name,
         )
@@ -182,7 +188,7 @@ class SnapshotWriter:
         if self._copies is None:
             return 0
         self._copies.check()
-        return self._copies.used_bytes
+        return self._copies.used_bytes + self._deleter.pending_bytes
 
     async def delete_evicted(self) -> None:
         """Deletes superseded snapshots whose grace period is over.

@@ -147,6 +147,9 @@ class SlowSnapshots:
         self._tables = tables
         self._parts_per_second = parts_per_second
 
+    def is_waiting_for_room(self, partition: int) -> bool:
+        return False
+
     async def rows(self, partition: int, lsn_min: int):
         for _ in range(60):
             await asyncio.sleep(1)

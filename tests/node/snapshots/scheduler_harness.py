@@ -102,6 +102,7 @@ class SchedulerHarness:
                 repository=repository,
                 hold=self._hold,
                 copy_thread=self.copy_thread,
+                delete_thread=SimExecutor(random.Random(5), delay_ms_max=1),
                 free_bytes=lambda: self.free_bytes,
                 reserve_bytes=lambda: self.reserve_bytes,
                 clock=self.life.clock,

@@ -6,6 +6,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from tests.node.snapshots.sample_snapshots import fill
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulation.harness.environment.limited_disk import TABLE_BYTES, LimitedDisk
 
@@ -105,6 +106,41 @@ def test_stalled_set_deletes_its_copies_when_other_data_needs_the_space() -> Non
         assert disk.copies == []
 
     play(body)
+
+
+def test_copies_are_freed_in_the_background_and_count_as_free_meanwhile() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        disk = await open_disk(harness, 4 * TABLE_BYTES)
+        taking = await stall_upload(harness)
+        harness.copy_thread.hang()
+        harness.writer.ports.delete_thread.hang()
+
+        disk.room_bytes -= 90 * MIB
+
+        with pytest.raises(SnapshotsUnavailable, match="local disk"):
+            await taking
+        assert (len(disk.unlinked), harness.writer.check_copies()) == (3, 3 * TABLE_BYTES)
+        harness.writer.ports.delete_thread.resume()
+        await asyncio.sleep(1)
+        assert (disk.unlinked, harness.writer.check_copies()) == ([], 0)
+
+    play(body)
+
+
+def test_late_deletion_spares_the_next_copy(tmp_path: Path) -> None:
+    store, folder = LmdbStore(tmp_path / "tables"), tmp_path / "scratch"
+    fill(store, 10)
+    first = LmdbTableBackup(store, folder).copy()
+    first.unlink()
+    assert not folder.exists()
+    second = LmdbTableBackup(store, folder).copy()
+
+    first.discard()
+
+    assert list(second.rows(b""))
+    second.discard()
+    assert not folder.exists()
+    store.close()
 
 
 def test_compaction_uses_the_reserve_instead_of_the_room_for_sets() -> None:

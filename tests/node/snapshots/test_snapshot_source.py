@@ -22,6 +22,7 @@ from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.runtime.table_transfer import replace_tables
+from perdure.node.snapshots.formats.snapshot_files import read_usable_manifest
 from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     Retained,
@@ -249,6 +250,61 @@ def test_download_leaves_disk_space_for_log(store: DirectoryStore, published: La
         )
         with pytest.raises(SnapshotsUnavailable, match="disk space"):
             await read(snapshots, 2, 1)
+        threads.close()
+
+    asyncio.run(main())
+
+
+@pytest.fixture
+def two_partitions(tmp_path: Path, store: DirectoryStore) -> tuple[SnapshotStore, int]:
+    """A set of partitions 0 and 1, and the size of each one's tables."""
+    members = []
+    for partition in range(2):
+        env = LmdbStore(tmp_path / f"env-{partition}")
+        meta = PartitionStore(env, bytes.fromhex(FINGERPRINT), partition).opened_meta
+        row = msgspec.msgpack.encode(msgspec.structs.replace(meta, applied_lsn=1))
+        env.commit([], [], [(META_KEY, row)])
+        env.refresh()
+        members.append(SetMember(partition, take(store, LmdbTableBackup(env, tmp_path / "copy"))))
+        env.close()
+    size = read_usable_manifest(store, 0, members[0].snapshot, FINGERPRINT).size
+    return SnapshotStore(store=store, fingerprint=FINGERPRINT, document=document(*members)), size
+
+
+@pytest.mark.parametrize("ending", ["read", "cancelled", "failed", "concurrent"])
+def test_downloads_take_turns_unless_all_fit(two_partitions, tmp_path: Path, ending: str) -> None:
+    source, size = two_partitions
+    free_bytes = DISK_FREE_BYTES_MIN + 5 * size - (ending != "concurrent")
+    began, may_go_on = threading.Event(), threading.Event()
+    folder = tmp_path / "copies"
+
+    def unpack(partition: int, chunks: Iterator[bytes]) -> UnpackedTables:
+        if partition == 0:
+            began.set()
+            may_go_on.wait(DEADLINE_S)
+            if ending == "failed":
+                raise SnapshotDamaged("rotten")
+        elif ending != "concurrent":
+            assert may_go_on.is_set()
+            assert not list(folder.glob("*"))
+        return UnpackedTables(chunks, folder / str(partition))
+
+    async def main() -> None:
+        threads = PoolExecutor("test", 3)
+        snapshots = SnapshotSource([source], threads, unpack, OURS, lambda: free_bytes)
+        first = asyncio.ensure_future(read(snapshots, 0, 1))
+        await until(began.is_set)
+        if ending == "cancelled":
+            first.cancel()
+        second = asyncio.ensure_future(read(snapshots, 1, 1))
+        await until(lambda: second.done() or snapshots.is_waiting_for_room(1))
+        assert second.done() == (ending == "concurrent")
+
+        may_go_on.set()
+
+        assert lsn_of(await asyncio.wait_for(second, DEADLINE_S)) == 1
+        await asyncio.gather(first, return_exceptions=True)
+        await until(lambda: not list(folder.glob("*")))
         threads.close()
 
     asyncio.run(main())

@@ -70,6 +70,7 @@ from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 from perdure.node.snapshots.formats.table_backup import ImagePart
 from perdure.node.snapshots.policy import SnapshotPolicy
+from perdure.node.snapshots.restore.download_room import DownloadRoom
 from perdure.node.snapshots.restore.log_replay import replay
 from perdure.node.snapshots.restore.restored_cluster import read_origin, restored_registers
 from perdure.node.snapshots.restore.snapshot_source import (
@@ -115,6 +116,8 @@ class MonitoredSnapshotSource(SnapshotSource):
         fingerprint = life.world.fingerprint
         super().__init__(sources, threads, SimUnpacked, bytes.fromhex(fingerprint))
         self._life = life
+        if life.machine.name.endswith(("1", "3")):  # These download one snapshot at a time.
+            self._room = DownloadRoom(lambda: 0)
 
     async def rows(self, partition: int, lsn_min: int) -> AsyncGenerator[list[Row], None]:
         world, machine = self._life.world, self._life.machine
@@ -214,7 +217,8 @@ class ClusterWithSnapshots(SimulatedCluster):
             SnapshotWriterPorts(
                 repository=SnapshotRepository(repository, owner, luck.choice((1, 2))),
                 hold=lambda partition: SimHeldTables(tables[partition]),
-                copy_thread=life.make_thread(luck),
+                copy_thread=(thread := life.make_thread(luck)),
+                delete_thread=thread,
                 free_bytes=life.machine.disk.free_bytes,
                 reserve_bytes=lambda: DISK_FREE_BYTES_MIN,
                 clock=life.clock,

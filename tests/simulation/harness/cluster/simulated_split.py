@@ -139,7 +139,8 @@ class SplittingCluster(SimulatedCluster):
             SnapshotWriterPorts(
                 repository=SnapshotRepository(repository, owner, 2),
                 hold=lambda partition: SimHeldTables(tables[partition]),
-                copy_thread=life.make_thread(luck),
+                copy_thread=(thread := life.make_thread(luck)),
+                delete_thread=thread,
                 free_bytes=life.machine.disk.free_bytes,
                 reserve_bytes=lambda: DISK_FREE_BYTES_MIN,
                 clock=life.clock,

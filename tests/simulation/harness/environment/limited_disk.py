@@ -40,12 +40,13 @@ class LimitedDisk:
         self.step_bytes_max = 30 * MIB  # how much a commit may grow a pinned file
         self.pins: dict[int, _Pin] = {}
         self.copies: list[_Copy] = []
+        self.unlinked: list[_Copy] = []  # copies that have left their folders but still use space
         self.happened = happened
         self._writer, self._tables, self._dice = writer, tables, dice
         writer.ports = replace(
             writer.ports,
             hold=self._hold,
-            free_bytes=lambda: RESERVE_BYTES + self.room_bytes - TABLE_BYTES * len(self.copies),
+            free_bytes=self._free_bytes,
             reserve_bytes=lambda: RESERVE_BYTES,
         )
         for partition, each in enumerate(tables):
@@ -63,6 +64,9 @@ class LimitedDisk:
             raise CallsAffected("pinned tables have grown into the reserve")
         asyncio.get_running_loop().call_soon(self._writer.check_copies)
 
+    def _free_bytes(self) -> int:
+        return RESERVE_BYTES + self.room_bytes - TABLE_BYTES * len(self.copies + self.unlinked)
+
     def _on_commit(self, partition: int) -> None:
         if partition in self.pins:
             self.grow(partition, self._dice.randint(0, self.step_bytes_max))
@@ -78,8 +82,14 @@ class _Copy(SimImage):
     size = TABLE_BYTES
     disk: LimitedDisk
 
+    def unlink(self) -> None:
+        if any(each is self for each in self.disk.copies):
+            self.disk.copies = [each for each in self.disk.copies if each is not self]
+            self.disk.unlinked.append(self)
+
     def discard(self) -> None:
-        self.disk.copies = [each for each in self.disk.copies if each is not self]
+        self.unlink()
+        self.disk.unlinked = [each for each in self.disk.unlinked if each is not self]
         for pin in self.disk.pins.values():
             pin.is_overtaken = True
 

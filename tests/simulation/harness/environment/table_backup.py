@@ -33,6 +33,9 @@ class SimImage:
     def rows(self, lower: bytes) -> Generator[Row]:
         yield from (row for row in rows_of([self.content]).items() if row[0] >= lower)
 
+    def unlink(self) -> None:
+        """Does nothing: the image has no folder."""
+
     def discard(self) -> None:
         """Does nothing: memory is freed by itself."""
 

@@ -89,7 +89,8 @@ class SnapshotNodeLife(NodeLife):
             SnapshotWriterPorts(
                 repository=repository,
                 hold=lambda partition: SimHeldTables(world.tables[partition]),
-                copy_thread=self._make_thread(),
+                copy_thread=(thread := self._make_thread()),
+                delete_thread=thread,
                 free_bytes=world.disk.free_bytes,
                 reserve_bytes=lambda: DISK_FREE_BYTES_MIN,
                 clock=self.clock,
