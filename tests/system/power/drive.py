@@ -21,6 +21,8 @@ class Tear(StrEnum):
 
 
 _UNIT_BYTES = {Tear.BLOCKS: 4096, Tear.SECTORS: 512}
+# btrfs overwrites its 4 KiB superblock in place, and can't be mounted if that write is torn.
+_BTRFS_MAGIC, _BTRFS_MAGIC_OFFSET = b"_BHRfS_M", 0x40
 
 
 class _Write(NamedTuple):
@@ -105,7 +107,8 @@ class Drive:
             os.pwrite(self._descriptor, write.old, write.offset)
         unflushed = self._cache[: self._cached_at_cut]
         for offset, _, content in unflushed:
-            unit = _UNIT_BYTES.get(tear, len(content))
+            is_atomic = content.startswith(_BTRFS_MAGIC, _BTRFS_MAGIC_OFFSET)
+            unit = len(content) if is_atomic else _UNIT_BYTES.get(tear, len(content))
             for start in range(0, len(content), unit):
                 if tear is Tear.ALL or (tear is not Tear.NONE and dice.random() < 0.5):
                     os.pwrite(self._descriptor, content[start : start + unit], offset + start)

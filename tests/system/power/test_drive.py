@@ -60,6 +60,17 @@ def test_cut_tears_writes_into_its_units(drive, tear, unit):
     assert len(contents(2 * unit)) > 2
 
 
+def test_btrfs_superblock_is_never_torn(drive):
+    superblock = (b"x" * 0x40 + b"_BHRfS_M").ljust(4096, b"x")
+    offsets = range(0, _SIZE, 4096)
+    for offset in offsets:
+        drive.write(offset, superblock)
+
+    _power_cycle(drive, Tear.SECTORS)
+
+    assert {drive.read(offset, 4096) for offset in offsets} == {superblock, bytes(4096)}
+
+
 def test_aimed_cut_interrupts_the_chosen_flush_after_the_content(drive):
     drive.aim(2, after=b"mark")
     assert drive.flush() and drive.flush()
