@@ -7,6 +7,7 @@ tests/simulation/harness/environment/table_backup.py.
 
 import os
 import shutil
+import weakref
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
@@ -114,6 +115,8 @@ class FolderImage:
         self._source = source
         self._folder = folder
         self._file = (folder / TABLES_FILE).open("rb")
+        # A node that is stopping drops the jobs that would have discarded its copies.
+        self._close = weakref.finalize(self, self._file.close)
         self._status = os.fstat(self._file.fileno())
         self.size = self._status.st_size
 
@@ -140,7 +143,7 @@ class FolderImage:
 
     def discard(self) -> None:
         self.unlink()
-        self._file.close()
+        self._close()
 
 
 class LmdbTableBackup:

@@ -143,6 +143,18 @@ def test_late_deletion_spares_the_next_copy(tmp_path: Path) -> None:
     store.close()
 
 
+def test_copy_is_closed_if_its_deletion_never_runs(tmp_path: Path) -> None:
+    store = LmdbStore(tmp_path / "tables")
+    fill(store, 10)
+    image = LmdbTableBackup(store, tmp_path / "scratch").copy()
+    file = image._file
+
+    del image
+
+    assert file.closed
+    store.close()
+
+
 def test_compaction_uses_the_reserve_instead_of_the_room_for_sets() -> None:
     async def body(harness: SchedulerHarness) -> None:
         await open_disk(harness, TABLE_BYTES // 2)

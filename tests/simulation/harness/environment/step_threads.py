@@ -23,6 +23,7 @@ class StepThreads:
 
     def __init__(self) -> None:
         self._threads: list[_Thread] = []
+        self._is_closed = False
 
     def submit(
         self,
@@ -30,6 +31,8 @@ class StepThreads:
         done: Callable[[Any], None],
         failed: Callable[[BaseException], None],
     ) -> None:
+        if self._is_closed:  # The tasks of a killed process still run their clean-up code.
+            return
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: self._threads.append(_Thread(loop, job, done, failed)))
 
@@ -37,6 +40,7 @@ class StepThreads:
         """Does nothing, because there is no limit."""
 
     def close(self) -> None:
+        self._is_closed = True
         for thread in self._threads:
             thread.end()
 
