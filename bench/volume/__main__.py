@@ -20,7 +20,7 @@ from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
 from bench.rounds import say
 from bench.systems.restate_sdk import Perdure, Reference, reference_version
-from bench.volume import calls, device, full_node, log_files, operations, payloads
+from bench.volume import calls, device, full_node, log_files, operations, payloads, retained_log
 from bench.volume.rows import Row, format_table
 from bench.volume.run import FullNode, Run
 
@@ -34,9 +34,10 @@ PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "ageing": full_node.measure_ageing,
     "full-node": full_node.measure_full_node,
     "empty-node": full_node.measure_empty_node,
+    "retained-log": retained_log.measure_retained_log,
 }
 _FULL_NODE_PARTS = {"ageing", "full-node", "empty-node"}
-_ON_REQUEST = {"operations", *_FULL_NODE_PARTS}
+_ON_REQUEST = {"operations", "retained-log", *_FULL_NODE_PARTS}
 _WITH_REFERENCE = {"servers", "client"}
 _BASELINE = "b65174ce9"  # release 0.10.0, against which the targets are set
 _FULL_NODE_BASELINE = "b3558707"  # release 0.11.0
@@ -68,7 +69,7 @@ def _parse() -> argparse.Namespace:
         "parts",
         nargs="*",
         metavar="PART",
-        help=f"of {', '.join(PARTS)} (default: all but the last four)",
+        help=f"of {', '.join(PARTS)} (default: all but the last five)",
     )
     parser.add_argument("--quick", action="store_true", help="one short round, as a smoke test")
     parser.add_argument(

@@ -177,7 +177,7 @@ def _measure(run: Run, node: _Node) -> _Figures:
         for volume in (node.tables, node.log):
             volume.limit(CLOUD)
         with node.cache.limited(_CACHE_BYTES * stored // STORED):
-            time.sleep(run.size(180, 5))  # to warm up the cache
+            time.sleep(run.size(360, 5))  # The cache fills a page at a time.
             samples = [(len(calls), node.read_counters())]
             for _ in range(run.size(3, 1)):
                 time.sleep(run.size(40, 15))
