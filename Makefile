@@ -99,7 +99,7 @@ check: lint install  ## Run `make lint`, the type checker, and the layout, style
 
 # Leaves out `ai`, whose frameworks take seconds to import.
 quick: install  ## Run the unit tests without the slow ones (PACKAGE=engine for one package).
-	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) compatibility/golden))
+	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) features compatibility/golden))
 
 # tests/support/suites.py divides the tests among check, test, test-all, test-ui and the long parts.
 test: PROCESSES := 3

@@ -20,9 +20,9 @@ from tools.environments import install
 from tools.repository import ROOT
 from tools.timings import timing_options
 
-_FOLDERS = ("tests/sdk", "tests/embed", "tests/integrations/frameworks")
+_FOLDERS = ("tests/sdk", "tests/embed", "tests/features", "tests/integrations/frameworks")
 _SAGA_TESTS = (
-    "tests/embed/test_sagas.py",
+    "tests/features/test_sagas.py",
     "tests/sdk/runtime/test_asyncio_internals.py",
     "tests/sdk/runtime/test_cancel_origins.py",
     "tests/sdk/runtime/test_cancellation.py",
@@ -31,7 +31,7 @@ _SAGA_TESTS = (
     "tests/sdk/runtime/test_saga_scopes.py",
     "tests/sdk/runtime/test_waiting.py",
 )
-_QUICK_TESTS = ("tests/sdk", "tests/embed/test_sagas.py")
+_QUICK_TESTS = ("tests/sdk", "tests/features/test_sagas.py")
 # The type checkers are configured for a fixed version, whichever interpreter runs them.
 _IGNORED = "tests/sdk/test_typing.py"
 _ENVIRONMENTS = ROOT / ".venv" / "pythons"

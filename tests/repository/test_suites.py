@@ -15,7 +15,7 @@ def test_sagas_are_tested_on_the_python_of_the_image() -> None:
     paths = pythons.default_tests()[pythons.image_version()]
 
     assert all((ROOT / path).exists() for path in paths)
-    assert "tests/embed/test_sagas.py".startswith(paths)
+    assert "tests/features/test_sagas.py".startswith(paths)
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ _MODULES = {
     "tests/admin/sql/*": Suite.ALL,
     "tests/compatibility/conformance/*": Suite.ALL,  # observes the server through SQL
     "tests/engine/test_incomplete_sagas.py": Suite.ALL,
-    "tests/node/snapshots/test_store_self_test.py": Suite.ALL,
+    "tests/node/snapshots/destination/test_store_self_test.py": Suite.ALL,
     "tests/node/sources/test_aws_msk.py": Suite.ALL,
     "tests/node/sources/test_kafka_loops.py": Suite.ALL,
     "tests/sdk/steps/test_lost_responses.py": Suite.ALL,
@@ -63,6 +63,7 @@ _LONG_PARTS = {
         "tests/sdk/*",
         "tests/ai/*",
         "tests/embed/*",
+        "tests/features/*",
         "*/integrations/*",
         "examples/*",
     ],

@@ -280,7 +280,7 @@ def break_worker_clocks(node: RunningNode, port: int) -> str:
 
 
 def break_slow_queues(node: RunningNode, port: int) -> str:
-    """Stands in for a long wait. tests/node/invoker/test_backlog.py has real ones."""
+    """Stands in for a long wait. tests/node/invoker/scheduling/test_backlog.py has real ones."""
     administration: Any = node.node.administration
     invoker = administration._node.runtime.partitions[0].leader.invoker
     invoker.longest_waits = lambda: [("Probe/echo", SLOW_QUEUE_MS), ("Probe/brief", 10)]

@@ -34,7 +34,7 @@ from perdure.node.invoker.clients.request_identity import (
 from perdure.server.node import Node
 from perdure.web.codec_interface import Headers
 
-TYPESCRIPT = Path(__file__).resolve().parents[2] / "compatibility/conformance/typescript"
+TYPESCRIPT = Path(__file__).resolve().parents[3] / "compatibility/conformance/typescript"
 NOW_S = 1_700_000_000
 
 # RFC 8032, test 1: a secret key and its public key.

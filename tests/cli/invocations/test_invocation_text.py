@@ -13,7 +13,7 @@ from perdure.cli.invocations.invocation_text import awaited_text, event_word, st
 from perdure.core.status_words import STATUS_WORDS
 from perdure.engine.outcomes import OUTCOME_NAMES
 
-STATUSES_JS = Path(__file__).parents[2] / "admin/ui/static/lib/statuses.js"
+STATUSES_JS = Path(__file__).parents[3] / "admin/ui/static/lib/statuses.js"
 
 
 @pytest.mark.parametrize(("code", "word"), [("CALL0002", "warning"), ("RT0007", "attempt failed")])

@@ -30,7 +30,7 @@ from perdure.node.invoker.clients.request_identity import create_signing_key
 from perdure.node.registry.model import Function
 
 pytestmark = pytest.mark.slow
-TYPESCRIPT = Path(__file__).resolve().parents[2] / "compatibility/conformance/typescript"
+TYPESCRIPT = Path(__file__).resolve().parents[3] / "compatibility/conformance/typescript"
 ROLE = "arn:aws:iam::123456789012:role/caller"
 
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    program = str(Path(__file__).with_name("called_program.py"))
+    program = str(Path(__file__).parents[1] / "called_program.py")
     node = Server(tmp_path_factory.mktemp("call") / "data", program, "--processes=1", command="up")
     node.start()
     try:
