@@ -40,7 +40,7 @@ def _try(file: Path, folder: Path) -> None:
     venv.create(folder / "venv", with_pip=True)
     python = folder / "venv/bin/python"
     _run(python, "-m", "pip", "install", "--quiet", f"{file}[server]", "pytest")
-    shop, test = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    *_, shop, test = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (folder / "shop.py").write_text(shop)
     (folder / "test_shop.py").write_text(test)
     _run(python, "-m", "perdure", "version", cwd=folder)

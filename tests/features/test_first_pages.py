@@ -124,6 +124,19 @@ class Reader:
         return re.findall(rf"```{language}\n(.*?)```", self.page, re.DOTALL)
 
 
+def test_opening_example_of_the_readme(durable, capsys) -> None:
+    source = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
+    names = {"__name__": __name__}
+    exec(source, names)
+
+    durable.run(names["start"], "ada@example.com")
+
+    assert capsys.readouterr().out.splitlines() == [
+        "To ada@example.com: Welcome",
+        "To ada@example.com: Your trial has ended",
+    ]
+
+
 @pytest.mark.slow
 @pytest.mark.smoke
 def test_readme(tmp_path: Path) -> None:

@@ -114,7 +114,7 @@ def test_compose_recipe_runs_the_shop_of_the_readme() -> None:
     file = folder / source / Path(program["command"].split()[-1]).relative_to(target)
     mounted = ast.parse(file.read_text())
     del mounted.body[0]  # the docstring
-    shown = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0]
+    shown = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[1]
     assert ast.unparse(mounted) == ast.unparse(ast.parse(shown))
 
 
