@@ -10,6 +10,7 @@ from tests.engine.coalesced_calls import LAST, input_of, joining, make, send, su
 from tests.engine.engine_harness import PIN, EngineHarness
 
 from perdure.core.ids import InvocationId
+from perdure.core.invariant import InvariantViolation
 from perdure.engine.commands.actions import AbortAttempt, Accepted, OperatorResult
 from perdure.engine.commands.apply_version import ORDERED_DEBOUNCING, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
@@ -187,6 +188,14 @@ def test_latest_call_decides_about_overlap(harness: EngineHarness, is_group_open
     harness.end(first, e.output(b""))
     assert not harness.partitions[0].store.unique.scan(b"", 1)
     harness.check()
+
+
+def test_call_to_a_group_whose_run_is_missing_violates_an_invariant(harness: EngineHarness) -> None:
+    """Only a bug can cause this. The halted partition must report which invariant it broke."""
+    _, held = hold(harness)
+    harness.partitions[0].store.invocations.delete(held)
+    with pytest.raises(InvariantViolation, match="groups have a scheduled invocation"):
+        send(harness, b"3", LAST)
 
 
 def test_option_is_not_logged_or_stored_before_the_upgrade(harness: EngineHarness) -> None:

@@ -508,6 +508,21 @@ def test_records_that_share_a_group_with_a_mark_get_their_own_mark(position: int
     assert (header.type, content) == (FrameType.MARK, (2).to_bytes(4, "little"))
 
 
+def test_failed_writer_stages_no_mark() -> None:
+    """A failed sync leaves the mark's timer running, but nothing may be written after it."""
+
+    async def body(harness: LogServerHarness) -> None:
+        harness.writer.stage(store(0, b"x"), None)  # starts the timer for the mark
+        await run_loop()
+        harness.disk.sync_failure_at = 0
+        harness.writer.stage(store(1, b"x"), None)
+        await asyncio.sleep(3 * WAL_MARK_IDLE_MS / 1000)
+        assert [type(failure) for failure in harness.failures] == [LogFailed]
+        assert harness.writer.staged_bytes == 0
+
+    _run(body)
+
+
 def test_failed_writer_does_not_touch_a_full_disk_again() -> None:
     async def body(harness: LogServerHarness) -> None:
         harness.disk.capacity -= harness.disk.free_bytes()

@@ -132,6 +132,47 @@ def test_only_the_leader_skips_lost_messages() -> None:
     run(1, work)
 
 
+def test_gap_that_no_data_loss_explains_is_not_skipped() -> None:
+    """Applying such a skip would violate I-17, on every replica and again after each restart."""
+    message = Outgoing(0, encode_command(Kill(make_invocation_id(0, 1))))
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local = life.host.partitions[0]
+        local.leader.skip_messages(1, 5)
+        assert local.leader.receive(1, 6, message) == 1  # the first message is still expected
+        assert local.leader.receive(1, 1, message) == 0
+        await asyncio.sleep(1)
+        assert local.processor.store.sequences.get(inbound_counter(1)) == 1
+        await life.host.close()
+
+    run(1, work)
+
+
+def test_other_callers_get_the_result_after_one_stops_waiting() -> None:
+    id = make_invocation_id(0, 1)
+    target, source = Target("Worker", "go", None, HandlerKind.SERVICE), Source(SourceKind.INGRESS)
+    call = Invoke(id, target, source, None, 0, None, 0, 0, input_entry([], b"[]"))
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        leader, impatient, patient = life.host.partitions[0].leader, [], []
+        leader.invoker.stop()  # so that only the kill ends the invocation
+        leader.propose(call, 0, _ignore)
+        await asyncio.sleep(1)
+        stop_waiting = leader.wait(id, impatient.append)
+        leader.wait(id, patient.append)
+        stop_waiting()
+        leader.propose(Kill(id), 0, _ignore)
+        await asyncio.sleep(1)
+        assert (impatient, patient) == ([], [KILLED])
+        await life.host.close()
+
+    run(1, work)
+
+
 def test_read_only_leader_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """One invocation is ready to run, and another one becomes due. Both wait for the next start."""
     ids = [make_invocation_id(0, number) for number in (1, 2)]
