@@ -379,7 +379,12 @@ def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
 def _next_timer_at_ms(
     local: LocalPartition, is_endless: _IsEndless, has_endless_step: bool
 ) -> int | None:
-    """Returns the time of the next timer, ignoring endless retries of invocations in pools."""
+    """Returns the time of the partition's next timer that is worth advancing the clock to.
+
+    An invocation in a pool that keeps failing sets new timers forever, so a test that followed them
+    would never finish. Its retry timers are skipped, and so is a pool's timer if it could only
+    start such a retry. The result is None if no other timer is set.
+    """
     store, skipped = local.processor.store, 0
     while keys := store.timers.earliest(skipped + 1)[skipped:]:
         due_ms, kind, id, _ = split_timer_key(keys[0])

@@ -109,7 +109,11 @@ class RerunStates(States):
             self._reload()
 
     def _reload(self) -> None:
-        """Fetches the unused lazy fields again. Their values arrive before the step's result."""
+        """Fetches the current values of the prefetched lazy fields that the handler hasn't used.
+
+        Other calls may have changed them since the original run. The new values arrive before the
+        result of the step that the rerun starts from, so the code after that step sees them.
+        """
         attempt = self.attempt
         names = [name for name in self._loaded if name not in self._values]
         if not names or attempt.is_failing:

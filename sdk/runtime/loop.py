@@ -302,7 +302,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return not self._ready
 
     def identify_lull(self) -> object:
-        """Returns the same object until the loop next runs something that may be user code."""
+        """Returns a token that stays the same until the loop runs a callback that may be user code.
+
+        As long as the token is the same, the handler can't have modified its state in place, so
+        ``States`` doesn't need to compare the values again.
+        """
         self._lull = self._lull or object()
         return self._lull
 

@@ -102,7 +102,8 @@ def find_cut(journal: Sequence[Entry], point: Point) -> int:
                 "a saga has compensated the steps before this one, so their results are no longer "
                 f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
             )
-    # Unlike a name, an index that is off by one doesn't show that it would refund twice.
+    # An index is easily off by one, and could then repeat a refund by accident. An operator who
+    # really wants to repeat a compensation can select it by name.
     if isinstance(point, After) and (done := _find_succeeded_compensation(journal, index)):
         raise Unprocessable(
             f"from={point.entry} would repeat the compensation {_select(journal, done)!r}, which "
