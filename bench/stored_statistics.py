@@ -12,13 +12,15 @@ import random
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from statistics import median
 
-from bench.admin_lists import commit, open_store, running_node
 from bench.processes import Process
+from bench.systems.program import Program
+from bench.tables import commit, open_store
 from perdure.core.limits import STATISTICS_DAYS
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
@@ -42,7 +44,7 @@ def main() -> None:
     parser.add_argument("--calls", type=int, default=450, help="per handler, partition and hour")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="statistics-") as name:
-        with running_node(Path(name)):
+        with _running_node(Path(name)):
             pass  # it creates the data directory
         partitions = next(Path(name).rglob(PARTITIONS_FOLDER))
         before = _disk_bytes(partitions)
@@ -50,11 +52,22 @@ def main() -> None:
             _fill(folder, options.handlers, options.calls)
         megabytes = (_disk_bytes(partitions) - before) / 1e6
         print(f"disk: {megabytes:.1f} MB")
-        with running_node(Path(name)) as (port, node):
+        with _running_node(Path(name)) as (port, node):
             idle_ms = median(_probe_ms(port) for _ in range(200))
             print(f"other requests, idle node: median {idle_ms:.1f} ms")
             cpu_seconds = [_read(port, node, each, options.handlers) for each in ("7d", "30d")]
     sys.exit(megabytes > _MEGABYTES_MAX or max(cpu_seconds) > _CPU_SECONDS_MAX)
+
+
+@contextmanager
+def _running_node(folder: Path) -> Iterator[tuple[int, Process]]:
+    """Runs a node without a worker, and yields its admin port and process."""
+    node = Program(folder, None)
+    try:
+        node.launch()
+        yield node.admin_port, node.measured[0]
+    finally:
+        node.shut_down()
 
 
 def _fill(folder: Path, handler_count: int, calls: int) -> None:

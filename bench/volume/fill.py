@@ -22,10 +22,10 @@ from pathlib import Path
 import lmdb
 import msgspec
 
-from bench.admin_lists import open_store
 from bench.processes import ROOT
 from bench.rounds import say
 from bench.systems.program import Program
+from bench.tables import open_store
 from bench.volume.history import History
 from bench.volume.mix import Mix
 from perdure.cluster.log.partition_register import decode_meta, partition_key

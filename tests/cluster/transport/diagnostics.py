@@ -1,4 +1,4 @@
-"""Messages with which tests and benchmarks try the transport. No node serves them."""
+"""Messages with which tests try the transport. No node serves them."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
 
