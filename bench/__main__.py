@@ -18,6 +18,7 @@ from pathlib import Path
 
 import perdure
 from bench import report, sandbox
+from bench.machine import describe_machine
 from bench.processes import ROOT, SystemUnavailable
 from bench.profile import profile
 from bench.results import Results
@@ -164,7 +165,7 @@ def _about(systems: list[str]) -> dict[str, str]:
     return {
         "perdure": f"{perdure.__version__} ({commit or 'no commit'})",
         **({"Restate's server": reference_version()} if has_reference else {}),
-        "machine": f"{platform.platform()}, {os.cpu_count()} cores",
+        "machine": describe_machine(),
         "python": platform.python_version(),
         "date": time.strftime("%Y-%m-%d %H:%M"),
         "network": "private" if sandbox.is_inside() else "the machine's",

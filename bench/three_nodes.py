@@ -25,6 +25,7 @@ import perdure
 from bench import sandbox
 from bench.continuous_clients import ContinuousClients
 from bench.loadgen import Generator, Load, Outcome
+from bench.machine import describe_machine
 from bench.processes import ROOT, BenchFailed
 from bench.systems.clusters import CLUSTERS, NODES, PARTITIONS, REPLICATION, SdkCluster
 from bench.systems.restate_sdk import install_service
@@ -81,7 +82,7 @@ def say(text: str) -> None:
 def about() -> dict[str, str]:
     return {
         "perdure": perdure.__version__,
-        "machine": f"{platform.platform()}, {os.cpu_count()} cores",
+        "machine": describe_machine(),
         "python": platform.python_version(),
         "load": f"{os.getloadavg()[2]:.1f} processes running, 15-minute average",
         "clusters": f"{NODES} nodes, {PARTITIONS} partitions, {REPLICATION} copies",

@@ -22,6 +22,7 @@ from bench.cluster import backup, capacity, latency, split
 from bench.cluster.clusters import Cluster, Perdure, Reference
 from bench.cluster.rows import HEADER, Row
 from bench.cluster.sites import Zones
+from bench.machine import describe_machine
 from bench.processes import ROOT, BenchFailed, SystemUnavailable
 from bench.systems.restate_sdk import reference_binary, write_bytecode
 
@@ -104,7 +105,7 @@ def _run(options: argparse.Namespace, work: Path) -> int:
     report = Report(_RESULTS / time.strftime("cluster-%Y-%m-%dT%H-%M-%S"))
     describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
     commit = subprocess.run(describe, cwd=ROOT, capture_output=True, text=True).stdout.strip()
-    report.write(f"commit {commit or 'unknown'}, {os.cpu_count()} cores\n{HEADER}")
+    report.write(f"commit {commit or 'unknown'}, {describe_machine()}\n{HEADER}")
     if options.compared:
         parts = [_IN_ZONES[3][name] for name in options.compared]
         rows = _in_zones(Reference, 3, parts, work, options)
