@@ -8,10 +8,10 @@ import asyncio
 import subprocess
 from collections.abc import Sequence
 
+from tests.support.calls import NoResponse, request
 from tests.system.chaos.cluster_view import INGRESS
 from tests.system.namespaces.machine import Container
 from tests.system.namespaces.switch import GATEWAY_ADDRESS
-from tests.system.process.calls import NoResponse, request
 from tests.system.process.driver import pause
 
 from bench.soak.timeline import Timeline

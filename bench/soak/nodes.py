@@ -5,11 +5,11 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+from tests.support.calls import request
 from tests.support.polling import until
 from tests.system.chaos.cluster_view import ADMIN, INGRESS, ClusterView, tail
 from tests.system.namespaces.compose import Service, read_services
 from tests.system.namespaces.machine import IMAGES, Container, Machine
-from tests.system.process.calls import request
 from tests.system.process.driver import RunOptions
 
 from bench.apps import soak_orders

@@ -14,8 +14,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as StoreUnreachable
+from tests.support.calls import NoResponse, request
 from tests.system.namespaces.machine import Container, NamespaceError
-from tests.system.process.calls import NoResponse, request
 
 from bench.footprint import MB, disk_mb, read_footprint
 from bench.soak.balancer import count_client_connections

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import request
 
 from perdure import Client, Service
 from perdure.node.config.model import Config

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.system.process.calls import request
+from tests.support.calls import request
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.task_supervisor import Supervisor

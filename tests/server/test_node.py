@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from msgspec.structs import replace
+from tests.support.calls import post_json
 from tests.support.node_config import loopback_config
-from tests.system.process.calls import post_json
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.cli.local_node import socket_in

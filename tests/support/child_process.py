@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Self
 
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import is_listening
@@ -28,7 +29,7 @@ def clean_environment() -> dict[str, str]:
 
 @dataclass(slots=True)
 class ManagedProcess:
-    """A child process with a log file, which can be restarted."""
+    """A child process with a log file, which can be restarted. ``with`` closes it."""
 
     name: str
     command: Sequence[str]
@@ -38,6 +39,12 @@ class ManagedProcess:
     starts: int = 0
     cwd: Path = ROOT
     has_own_group: bool = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     @property
     def is_running(self) -> bool:
@@ -62,6 +69,17 @@ class ManagedProcess:
             )
         self.starts += 1
 
+    def start_and_read_line(self, stderr: int | None = None) -> str:
+        """Starts the process, and returns its first line on stdout, which reports that it's ready.
+
+        Further output stays in a pipe, so the process must not print much.
+        """
+        self.start(subprocess.PIPE, stderr)
+        assert self.process is not None and self.process.stdout is not None
+        if not (line := self.process.stdout.readline()):
+            raise ProcessFailed(f"{self.name} ended with code {self.wait_exit()}{self.log_tail()}")
+        return line.decode()
+
     def kill(self) -> None:
         """Kills the process. Fails if it had ended by itself."""
         self.check_alive()
@@ -80,7 +98,7 @@ class ManagedProcess:
             code = self.process.wait(timeout_seconds)
         except subprocess.TimeoutExpired as error:
             raise ProcessFailed(f"{self.name} is still running{self.log_tail()}") from error
-        self.process = None
+        self.close()
         return code
 
     def check_alive(self) -> subprocess.Popen[bytes]:
@@ -99,7 +117,7 @@ class ManagedProcess:
         it runs."""
         assert self.process is not None, f"{self.name} isn't running"
         if (code := self.process.poll()) is not None:
-            self.process = None
+            self.close()
         return code
 
     def stop(self) -> None:
@@ -113,8 +131,8 @@ class ManagedProcess:
         if self.process is not None:
             if self.has_own_group and self.is_running:
                 os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.kill()
-            self.process.wait()
+            with self.process:  # which closes its pipes, and waits
+                self.process.kill()
             self.process = None
 
     def log_tail(self, line_count: int = 40) -> str:

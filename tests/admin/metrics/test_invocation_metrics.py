@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 import pytest
 from tests.admin.api.running_node import serve
 from tests.admin.metrics.metrics_harness import MetricsHarness, ScenarioRunner, Scrape
+from tests.support.calls import post_json, request
 from tests.support.child_process import ManagedProcess
+from tests.support.cluster import Cluster
 from tests.support.polling import until
-from tests.system.process.calls import post_json, request
-from tests.system.process.cluster import ClusterServers
 
 from perdure.engine.tables.daily_totals import DURATION_MS, FAILED
 from perdure.node.partition.outcome_counts import OUTCOMES
@@ -162,7 +162,7 @@ async def scrape_all(ports: Sequence[int]) -> list[Scrape]:
 def test_cluster_counts_once_and_keeps_paused_count_after_failover(
     tmp_path: Path, jobs: str
 ) -> None:
-    async def scenario(servers: ClusterServers) -> None:
+    async def scenario(servers: Cluster) -> None:
         await servers.wait_healthy()
         await servers.wait_balanced()
         first, second, victim = servers.nodes
@@ -188,7 +188,7 @@ def test_cluster_counts_once_and_keeps_paused_count_after_failover(
         )
         assert counted(*after) == counted(*before[:2])
 
-    servers = ClusterServers(tmp_path)
+    servers = Cluster(tmp_path)
     servers.start()
     try:
         asyncio.run(scenario(servers))

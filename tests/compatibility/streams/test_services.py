@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from tests.compatibility.conformance.server import Server
+from tests.support.calls import post_json, request
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
-from tests.system.process.calls import post_json, request
 
 _FOLDER = Path(__file__).parent
 

@@ -17,9 +17,9 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from sentry_sdk.envelope import Envelope
 from tests.integrations.libraries.receiver import receiving
+from tests.support.calls import post_json, request
 from tests.support.planted_text import files_with
 from tests.support.polling import until
-from tests.system.process.calls import post_json, request
 from tests.system.process.supervised import supervised
 
 SOURCE = Path(__file__).with_name("application.py").read_text()

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess
 from tests.support.guides import find_block
 from tests.support.polling import until
 from tests.support.ports import free_port, is_listening
-from tests.system.process.calls import request
 from tests.system.process.supervised import supervised
 
 PROGRAM = """

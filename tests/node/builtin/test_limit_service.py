@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from tests.compatibility.conformance.server import Server
+from tests.support.calls import Response, request
 from tests.support.child_process import ChildProcess
 from tests.support.polling import until, wait_for
 from tests.support.ports import free_port, is_listening
-from tests.system.process.calls import Response, request
 
 from perdure import Service, TerminalError
 from perdure.core.errors import BadRequest

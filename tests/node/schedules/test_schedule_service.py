@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 from tests.compatibility.conformance.server import Server
+from tests.support.calls import Response, post_json, request
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 from tests.support.ports import free_port, is_listening
-from tests.system.process.calls import Response, post_json, request
 
 from perdure import Object, Service, TerminalError, handler
 from perdure.core.hashing import key_partition_key

@@ -12,12 +12,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.calls import request
 from tests.support.child_process import ProcessFailed, clean_environment
 from tests.support.polling import until, wait_for
 from tests.support.server_process import ServerProcess
 from tests.system.budgets import probe
 from tests.system.budgets.workloads import Workload
-from tests.system.process.calls import request
 from tools.repository import ROOT
 
 _TIMEOUT_SECONDS = 120

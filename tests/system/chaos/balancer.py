@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import count
 
-from tests.system.process.calls import (
+from tests.support.calls import (
     KeptConnection,
     NoResponse,
     Response,

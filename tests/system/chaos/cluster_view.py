@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from tests.support.calls import NoResponse, Response, request
 from tests.support.polling import until
 from tests.system.namespaces.machine import Container
-from tests.system.process.calls import NoResponse, Response, request
 
 INGRESS = 8080
 ADMIN = 9070

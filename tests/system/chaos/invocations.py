@@ -5,8 +5,8 @@ import time
 from itertools import count
 from typing import TYPE_CHECKING
 
+from tests.support.calls import NoResponse, request
 from tests.system.chaos.history import Client
-from tests.system.process.calls import NoResponse, request
 from tests.system.process.driver import pause
 
 if TYPE_CHECKING:

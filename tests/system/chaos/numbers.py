@@ -10,8 +10,8 @@ import time
 from itertools import count
 from typing import TYPE_CHECKING
 
+from tests.support.calls import NoResponse, post_json, request
 from tests.system.chaos.history import Client
-from tests.system.process.calls import NoResponse, post_json, request
 from tests.system.process.driver import pause
 
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.chaos.balancer import Balancer, Send
@@ -27,7 +28,6 @@ from tests.system.chaos.streams import StreamClients
 from tests.system.namespaces.compose import Mount, Service, read_services
 from tests.system.namespaces.links import between_zones
 from tests.system.namespaces.machine import IMAGES, Container, Machine
-from tests.system.process.calls import NoResponse, Response, post_json, request
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.programs import CELL, Json
 from tools.repository import ROOT

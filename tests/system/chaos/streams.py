@@ -5,8 +5,8 @@ import time
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
+from tests.support.calls import NoResponse, Response, request
 from tests.system.chaos.history import Client
-from tests.system.process.calls import NoResponse, Response, request
 from tests.system.process.driver import pause
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 from tests.simulation.harness.environment.loop import run
+from tests.support.calls import NoResponse, request
 from tests.system.chaos.balancer import Balancer
-from tests.system.process.calls import NoResponse, request
 
 
 def test_request_stays_with_its_node_until_the_node_is_silent() -> None:

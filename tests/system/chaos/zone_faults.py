@@ -9,6 +9,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Any
 
+from tests.support.calls import request
 from tests.support.child_process import ProcessFailed
 from tests.support.polling import until
 from tests.system.chaos.cluster_view import ADMIN, tail
@@ -16,7 +17,6 @@ from tests.system.chaos.faults import CUT_SECONDS, Fault, FaultContext, replace_
 from tests.system.chaos.run import ChaosRun
 from tests.system.namespaces.links import both_ways
 from tests.system.namespaces.machine import Container
-from tests.system.process.calls import request
 
 _TWO_ZONES = ("abab",)
 _THREE_ZONES = ("abc", "abcabc")

@@ -4,12 +4,12 @@ import asyncio
 import sys
 from collections.abc import Sequence
 
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.child_process import ROOT, ChildProcess
+from tests.support.cluster import ClusterNode
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
 from tests.system.power.disks import Disk, Rack
-from tests.system.process.calls import NoResponse, Response, post_json, request
-from tests.system.process.cluster import ClusterNode
 from tests.system.process.previous_release import CURRENT
 
 _PORTS_EACH = 5

@@ -6,10 +6,10 @@ import subprocess
 import sys
 import time
 
+from tests.support.calls import post_json, request
 from tests.support.child_process import ROOT
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import post_json, request
 from tests.system.process.driver import CrashRun, Submission
 from tests.system.process.ledger import LedgerReader
 from tests.system.process.model import Observed, check_outcome

@@ -14,10 +14,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.ports import free_port
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import request
 from tests.system.process.echo_service import HANDLER, RESULT, SERVICE
 
 _CONNECTIONS = 64

@@ -7,9 +7,9 @@ import sys
 from typing import Any
 
 from tests.support.child_process import ROOT, clean_environment
+from tests.support.cluster import ClusterNode
 from tests.support.polling import DEADLINE_SECONDS
 from tests.support.server_process import ServerProcess
-from tests.system.process.cluster import ClusterNode
 
 
 def perdure(node: ServerProcess, *arguments: str) -> tuple[int, Any]:

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
 
+from tests.support.calls import NoResponse, post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, post_json, request
 from tests.system.process.connected_program import STEPS
 from tests.system.process.ledger import LedgerReader, check_steps
 

@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from tests.support.calls import NoResponse, request
 from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_port
-from tests.system.process.calls import NoResponse, request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.two_zones import COUNTER_PROGRAM, TwoZones
 
 SECONDS = 180.0
@@ -61,9 +61,7 @@ class Counters:
 
 
 @asynccontextmanager
-async def under_load(
-    folder: Path, cluster: ClusterServers, node: ClusterNode
-) -> AsyncGenerator[Counters]:
+async def under_load(folder: Path, cluster: Cluster, node: ClusterNode) -> AsyncGenerator[Counters]:
     (folder / "counter.py").write_text(COUNTER_PROGRAM)
     port = free_port()
     command = [sys.executable, "-m", "perdure", "run", str(folder / "counter.py")]

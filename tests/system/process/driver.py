@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote
 
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.child_process import wait_listening
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, Response, post_json, request
 from tests.system.process.ledger import LedgerReader, Line, check_steps
 from tests.system.process.model import (
     CellState,

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tests.cluster.metadata.backends import EtcdServer
 from tests.support.child_process import ManagedProcess
-from tests.system.process.cluster import ClusterServers
+from tests.support.cluster import Cluster
 
 _PASSWORD = "correct horse"
 
@@ -25,7 +25,7 @@ class EtcdCluster:
             "PERDURE_ETCD__PASSWORD_FILE": str(password),
             "PERDURE_CLUSTER__MEMBERS": "none",
         }
-        self.servers = ClusterServers(folder, self.settings)
+        self.servers = Cluster(folder, self.settings)
 
     def close(self) -> None:
         for node in self.servers.nodes:

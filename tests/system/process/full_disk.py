@@ -16,10 +16,10 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.calls import Response, post_json
 from tests.support.child_process import ProcessFailed
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import Response, post_json
 from tests.system.process.commands import perdure
 from tests.system.process.driver import CrashRun, RunOptions, Submission
 from tests.system.process.processes import EXIT_START

@@ -16,17 +16,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tests.support.calls import NoResponse, request
 from tests.support.child_process import ROOT, ProcessFailed, clean_environment, wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.support.ports import free_ports
-from tests.system.process.calls import NoResponse, request
-from tests.system.process.cluster import ClusterNode, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.driver import RunOptions
 from tests.system.process.dying_server import VARIABLE
 from tests.system.process.programs import cell_key
 
 _MEMBERS = "PERDURE_CLUSTER__MEMBERS"
-_PORTS_EACH = 5
 _NODES_MAX = 5
 _KILLED = -signal.SIGKILL
 
@@ -36,14 +35,11 @@ PROMOTION_KILLS = ("formation.given:1", "promotion.filled:1")
 QUORUM_KILLS = ("quorum.stored:1", "quorum.noted:1", "quorum.stopped:1")
 
 
-class GrowingServers(ClusterServers):
+class GrowingServers(Cluster):
     """``nodes`` are those that run now, ``all_nodes`` all that will ever run."""
 
     def __init__(self, folder: Path) -> None:
-        base = free_ports(_NODES_MAX * _PORTS_EACH)
-        bases = {number: base + (number - 1) * _PORTS_EACH for number in range(1, _NODES_MAX + 1)}
-        members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in (1, 2, 3))
-        self.all_nodes = [ClusterNode(folder, n, at, members, {}) for n, at in bases.items()]
+        super().__init__(folder, node_count=1, spare_count=_NODES_MAX - 1)
         self.first = self.all_nodes[0]
         for node in self.all_nodes:
             node.command = [
@@ -51,15 +47,10 @@ class GrowingServers(ClusterServers):
                 for part in node.command
             ]
         self._members = self.first.environment.pop(_MEMBERS)
-        self.nodes = [self.first]
 
     def make_cluster(self) -> None:
         """Gives the first node the settings of a cluster, from its next start on."""
         self.first.environment[_MEMBERS] = self._members
-
-    def close(self) -> None:
-        for node in self.all_nodes:
-            node.close()
 
 
 class GrowthRun(ClusterRun):

@@ -14,11 +14,11 @@ from typing import Any
 from urllib.parse import urlencode
 
 import yaml
+from tests.support.calls import request
 from tests.support.child_process import ROOT, ManagedProcess, wait_listening
+from tests.support.cluster import ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_port
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode
 
 PROMETHEUS = shutil.which("prometheus")
 

@@ -5,8 +5,8 @@ import json
 import random
 from typing import Any
 
-from tests.system.process.calls import NoResponse, Response, request
-from tests.system.process.cluster import ClusterServers
+from tests.support.calls import NoResponse, Response, request
+from tests.support.cluster import Cluster
 
 _JSON = {"content-type": "application/json"}
 ROOT = "/perdure/streams/"
@@ -17,7 +17,7 @@ STREAMS, MESSAGES = 6, 30
 class Client:
     """Sends requests to any node, again until one answers."""
 
-    def __init__(self, servers: ClusterServers) -> None:
+    def __init__(self, servers: Cluster) -> None:
         self._servers = servers
         self._chance = random.Random(1)
 

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.support.calls import NoResponse, post_json, request
 from tests.support.child_process import ManagedProcess
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, post_json, request
 
 WAIT_SECONDS = 90
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ROOT
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.counters import succeed
 from tests.system.process.prometheus import PROMETHEUS, Prometheus
 
@@ -88,7 +88,7 @@ def test_incidents_fire_their_alerts_and_a_rolling_restart_fires_none(tmp_path: 
 @asynccontextmanager
 async def _monitored_cluster(folder: Path) -> AsyncIterator[tuple[list[ClusterNode], Prometheus]]:
     (program := folder / "shop.py").write_text(_PROGRAM)
-    cluster = ClusterServers(folder, {"PERDURE_WORKER__PARTITION_COUNT": str(_PARTITIONS)})
+    cluster = Cluster(folder, {"PERDURE_WORKER__PARTITION_COUNT": str(_PARTITIONS)})
     cluster.partition_count = _PARTITIONS
     for node in cluster.nodes:
         launch = (node.command[0], "-m", "tests.system.process.slow_disk_server")

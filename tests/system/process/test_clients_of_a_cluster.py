@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from tests.support.child_process import ManagedProcess
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.system.process.cluster import ClusterNode, ClusterServers
 
 from perdure import Client, InvocationPaused, Service, TerminalError
 
@@ -79,7 +79,7 @@ async def _manage_through_a_failover(node: ClusterNode, victim: ClusterNode) -> 
 
 def test_any_node_takes_requests_for_all_invocations(tmp_path: Path) -> None:
     async def scenario() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         try:
             cluster.start()
             victim = await cluster.find_busiest()

@@ -14,10 +14,11 @@ from pathlib import Path
 
 import pytest
 from tests.cluster.transport.certificates import Authority
+from tests.support.calls import request
 from tests.support.child_process import wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.crash import load
 from tests.system.process.driver import RunOptions, pause
 from tests.system.process.processes import EXIT_CONFIGURATION, InterpreterProcess
@@ -119,7 +120,7 @@ def test_cluster_survives_loss_of_each_kind_of_node(tmp_path: Path) -> None:
 def _check_under_load(tmp_path: Path, *faults: Callable) -> None:
     async def play() -> ClusterRun:
         # On a slow machine, requests may wait for minutes behind those that still arrive.
-        cluster = ClusterServers(tmp_path, {"PERDURE_SHUTDOWN_TIMEOUT": "5s"})
+        cluster = Cluster(tmp_path, {"PERDURE_SHUTDOWN_TIMEOUT": "5s"})
         run = ClusterRun(tmp_path, RunOptions(seed=20_262, kills=0, clients=3), cluster)
         try:
             await run.start()
@@ -141,7 +142,7 @@ def _check_under_load(tmp_path: Path, *faults: Callable) -> None:
 @pytest.mark.long
 def test_registration_returns_when_all_living_nodes_know_it(tmp_path: Path) -> None:
     async def play() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         service = InterpreterProcess(tmp_path)
         try:
             service.start()
@@ -185,7 +186,7 @@ def test_registration_returns_when_all_living_nodes_know_it(tmp_path: Path) -> N
 @pytest.mark.long
 def test_voter_with_unmounted_disk_waits_and_can_return_with_it(tmp_path: Path) -> None:
     async def play() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         try:
             cluster.start()
             await cluster.wait_healthy()
@@ -218,7 +219,7 @@ def test_node_with_wrong_secret_is_rejected(tmp_path: Path) -> None:
     other.write_text("some other, made up, secret")
 
     async def play() -> None:
-        cluster = ClusterServers(tmp_path, {"PERDURE_CLUSTER__SECRET_FILE": str(secret)})
+        cluster = Cluster(tmp_path, {"PERDURE_CLUSTER__SECRET_FILE": str(secret)})
         try:
             cluster.start()
             await cluster.wait_healthy()
@@ -248,7 +249,7 @@ def test_cluster_with_certificates_of_own_authority(tmp_path: Path) -> None:
     }
 
     async def play() -> None:
-        cluster = ClusterServers(tmp_path, settings)
+        cluster = Cluster(tmp_path, settings)
         try:
             cluster.start()
             await cluster.wait_healthy()
@@ -261,7 +262,7 @@ def test_cluster_with_certificates_of_own_authority(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_waiting_node_can_be_stopped(tmp_path: Path) -> None:
     async def play() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         first, second, _ = cluster.nodes
         try:
             for node in (first, second):
@@ -280,7 +281,7 @@ def test_waiting_node_can_be_stopped(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_public_cluster_address_requires_secret(tmp_path: Path) -> None:
-    node = ClusterServers(tmp_path, {"PERDURE_CLUSTER__BIND_ADDRESS": "0.0.0.0:5123"}).nodes[0]
+    node = Cluster(tmp_path, {"PERDURE_CLUSTER__BIND_ADDRESS": "0.0.0.0:5123"}).nodes[0]
     try:
         node.start()
         assert node.wait_exit() == EXIT_CONFIGURATION

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import Response, request
 from tests.support.child_process import wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import DEADLINE_SECONDS, until
-from tests.system.process.calls import Response, request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.processes import InterpreterProcess
 from tests.system.process.programs import CELL
 
@@ -69,7 +69,7 @@ async def check_node(node: ClusterNode, ids: list[str]) -> None:
 @pytest.mark.long
 def test_each_node_answers_for_all(tmp_path: Path) -> None:
     async def play() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         service = InterpreterProcess(tmp_path)
         try:
             service.start()

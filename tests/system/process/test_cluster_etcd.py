@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ROOT, ManagedProcess
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterServers
+from tests.support.cluster import Cluster
 from tests.system.process.commands import perdure
 from tests.system.process.etcd_cluster import EtcdCluster
 
@@ -48,7 +48,7 @@ def cluster_with_etcd_and_takeover(cluster: EtcdCluster) -> None:
 
 def metadata_moves_to_etcd(cluster: EtcdCluster, tmp_path: Path) -> None:
     """Kills nodes that stored the metadata themselves, and restores a copy of it in etcd."""
-    servers = ClusterServers(tmp_path)
+    servers = Cluster(tmp_path)
 
     async def form() -> None:
         servers.start()

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import DEADLINE_SECONDS, until, wait_for
 from tests.support.ports import free_port
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.commands import perdure
 
 from perdure.admin.metrics import cluster_metrics
@@ -30,8 +30,8 @@ _DRAIN_STATES = ("draining", "disabled")
 
 
 @pytest.fixture
-def servers(tmp_path: Path) -> Iterator[ClusterServers]:
-    servers = ClusterServers(tmp_path)
+def servers(tmp_path: Path) -> Iterator[Cluster]:
+    servers = Cluster(tmp_path)
     servers.start()
     yield servers
     for node in servers.nodes:
@@ -76,9 +76,7 @@ def get(port: int, path: str) -> Any:
     return response
 
 
-def test_operating_a_cluster_with_the_command(
-    servers: ClusterServers, echo: ManagedProcess
-) -> None:
+def test_operating_a_cluster_with_the_command(servers: Cluster, echo: ManagedProcess) -> None:
     asyncio.run(servers.wait_healthy())
     one, _, three = servers.nodes
     well = wait_for_status(one, lambda document: not document["problems"])
@@ -126,7 +124,7 @@ def test_operating_a_cluster_with_the_command(
     wait_for_status(one, lambda document: _node(document, "n3")["state"] == "alive")
 
 
-def check_logs_and_metadata(servers: ClusterServers) -> None:
+def check_logs_and_metadata(servers: Cluster) -> None:
     """Checks that replicas agree, reconfigures and seals a log, and reads the metadata."""
     one, two, _ = servers.nodes
     code, verified = perdure(two, "log", "verify", "0", "1")
@@ -174,7 +172,7 @@ async def sql(node: ClusterNode, statement: str) -> list[dict[str, Any]]:
     return response.json()["rows"]
 
 
-async def check_sql(servers: ClusterServers, echo: ManagedProcess) -> None:
+async def check_sql(servers: Cluster, echo: ManagedProcess) -> None:
     """Checks that every node sees all acknowledged invocations, and the sessions of all leaders."""
     port = int(echo.command[-1])
     await servers.nodes[0].register(port)

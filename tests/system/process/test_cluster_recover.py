@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 from tests.cluster.metadata.backends import EtcdServer
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.calls import request
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.support.ports import free_ports
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.counters import (
     KEYS,
     SECONDS,
@@ -28,23 +27,13 @@ from tests.system.process.two_zones import TwoZones
 
 pytestmark = pytest.mark.long
 
-_PORTS_EACH = 5
 
-
-class _FourNodes(ClusterServers):
+class _FourNodes(Cluster):
     """Three members, and n4, which has joined them. Every node has all tables."""
 
-    partition_count = 3
-
     def __init__(self, folder: Path, settings: dict[str, str]) -> None:
-        base = free_ports(4 * _PORTS_EACH)
-        bases = {number: base + (number - 1) * _PORTS_EACH for number in (1, 2, 3, 4)}
-        members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in (1, 2, 3))
-        settings = settings | {
-            "PERDURE_WORKER__PARTITION_COUNT": str(self.partition_count),
-            "PERDURE_CLUSTER__PARTITION_REPLICAS": "4",
-        }
-        self.nodes = [ClusterNode(folder, n, at, members, settings) for n, at in bases.items()]
+        settings = settings | {"PERDURE_CLUSTER__PARTITION_REPLICAS": "4"}
+        super().__init__(folder, settings, node_count=4, partition_count=3)
 
     async def wait_healthy(self, timeout_seconds: float = SECONDS) -> float:
         seconds = sum([await node.wait_healthy(timeout_seconds) for node in self.nodes])
@@ -65,7 +54,7 @@ async def _bring_back(survivor: ClusterNode, lost: list[ClusterNode]) -> None:
 
 
 async def _lose_two_of_three(folder: Path) -> None:
-    cluster = ClusterServers(folder)
+    cluster = Cluster(folder)
     n1, n2, n3 = cluster.nodes
     async with under_load(folder, cluster, n3) as ledger:
         n2.kill()
@@ -241,7 +230,7 @@ def test_survivors_agree_after_an_accepted_loss(tmp_path: Path, metadata: str) -
 
 async def _recover_behind_the_backup(folder: Path) -> None:
     settings = {"PERDURE_SNAPSHOTS__DESTINATION": (folder / "bucket").as_uri()}
-    cluster = ClusterServers(folder, settings)
+    cluster = Cluster(folder, settings)
     n1, n2, n3 = cluster.nodes
     async with under_load(folder, cluster, n1) as ledger:
         await asyncio.to_thread(n3.terminate, SECONDS)

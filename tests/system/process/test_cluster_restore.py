@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.calls import request
+from tests.support.cluster import PARTITIONS, Cluster
 from tests.support.polling import until
 from tests.system.process.backups import (
     check_kept,
@@ -20,8 +22,7 @@ from tests.system.process.backups import (
     perdure,
     wait_backed_up,
 )
-from tests.system.process.calls import request
-from tests.system.process.cluster import PARTITIONS, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.driver import RunOptions, Submission
 
 pytestmark = pytest.mark.slow
@@ -100,7 +101,7 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
             **CREDENTIALS,
         }
         old = f"s3://{options.bucket}/perdure"
-        cluster = ClusterServers(tmp_path, {**store, "PERDURE_SNAPSHOTS__DESTINATION": old})
+        cluster = Cluster(tmp_path, {**store, "PERDURE_SNAPSHOTS__DESTINATION": old})
         run = ClusterRun(tmp_path, RunOptions(seed=23, kills=0), cluster)
         try:
             with asyncio.Runner() as runner:

@@ -5,9 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.commands import perdure
 from tests.system.process.crash import load
 from tests.system.process.driver import RunOptions
@@ -28,7 +29,7 @@ async def problems(node: ClusterNode) -> list[Any]:
 
 
 class Operator:
-    def __init__(self, cluster: ClusterServers) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._nodes = cluster.nodes
 
     async def run(self) -> None:
@@ -87,7 +88,7 @@ def test_status_can_be_trusted_through_restarts_and_damage(tmp_path: Path) -> No
         await load(run, Operator(cluster))
         run.check(await run.read_cells())
 
-    cluster = ClusterServers(tmp_path, {"PERDURE_SHUTDOWN_TIMEOUT": "5s"})
+    cluster = Cluster(tmp_path, {"PERDURE_SHUTDOWN_TIMEOUT": "5s"})
     run = ClusterRun(tmp_path, RunOptions(seed=61, kills=0, clients=2), cluster)
     try:
         asyncio.run(play())

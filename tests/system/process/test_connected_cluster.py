@@ -13,12 +13,12 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.support.calls import post_json, request
 from tests.support.child_process import ManagedProcess
+from tests.support.cluster import Cluster
 from tests.support.local_admin import request_locally
 from tests.support.polling import until
 from tests.support.ports import free_ports
-from tests.system.process.calls import post_json, request
-from tests.system.process.cluster import ClusterServers
 from tests.system.process.connected_clients import Clients, check_results
 from tests.system.process.connected_program import STEPS
 from tests.system.process.tcp_balancer import TcpBalancer
@@ -40,8 +40,8 @@ def _process(folder: Path, port: int, key: str = "") -> ManagedProcess:
 
 
 @asynccontextmanager
-async def _cluster(folder: Path) -> AsyncIterator[ClusterServers]:
-    cluster = ClusterServers(folder)
+async def _cluster(folder: Path) -> AsyncIterator[Cluster]:
+    cluster = Cluster(folder)
     try:
         cluster.start()
         await cluster.wait_healthy()
@@ -91,7 +91,7 @@ def test_process_that_reaches_one_node_serves_all_partitions(tmp_path: Path) -> 
     asyncio.run(scenario())
 
 
-async def check_inspection(cluster: ClusterServers) -> None:
+async def check_inspection(cluster: Cluster) -> None:
     """Inspects one invocation through every node, two of which have to forward the request."""
     first, body = cluster.nodes[0], {"name": "oncall", "rights": ["inspect"]}
     guest = (await post_json(first.admin_port, "/perdure/keys", body | {"name": "guest"})).json()
@@ -187,7 +187,7 @@ def test_process_serves_all_workers_behind_a_port(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-async def _connected(cluster: ClusterServers) -> list[object]:
+async def _connected(cluster: Cluster) -> list[object]:
     """Returns the processes that any node can call."""
     uses = await request(cluster.nodes[0].admin_port, "GET", "/perdure/deployments")
     (deployment,) = uses.json()["deployments"]

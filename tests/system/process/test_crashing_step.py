@@ -7,10 +7,10 @@ import sys
 from collections import Counter
 
 import pytest
+from tests.support.calls import NoResponse, post_json, request
 from tests.support.child_process import ManagedProcess
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, post_json, request
 from tests.system.process.supervised import supervised
 
 pytestmark = pytest.mark.long

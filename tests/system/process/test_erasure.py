@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.planted_text import files_with
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.processes import InterpreterProcess
 from tests.system.process.programs import CELL
 
@@ -35,7 +35,7 @@ async def send(node: ClusterNode, key: str, customer: str, text: str) -> None:
     assert response.status == 202, response
 
 
-async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool) -> None:
+async def play(cluster: Cluster, folders: list[Path], has_snapshots: bool) -> None:
     first, _, third = cluster.nodes
     for number in range(24):
         await send(first, f"a{number}", _CUSTOMER, _STREET)
@@ -73,7 +73,7 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
     assert len(listed["invocations"]) == 24
 
 
-async def play_drained(cluster: ClusterServers, folders: list[Path]) -> None:
+async def play_drained(cluster: Cluster, folders: list[Path]) -> None:
     first, _, third = cluster.nodes
     for number in range(24):
         await send(first, f"a{number}", _CUSTOMER, _STREET)
@@ -105,7 +105,7 @@ async def play_drained(cluster: ClusterServers, folders: list[Path]) -> None:
 
 def run_cluster(
     tmp_path: Path,
-    play: Callable[[ClusterServers, list[Path]], Awaitable[None]],
+    play: Callable[[Cluster, list[Path]], Awaitable[None]],
     has_snapshots: bool,
 ) -> None:
     async def run() -> None:
@@ -113,7 +113,7 @@ def run_cluster(
         settings = {"PERDURE_SNAPSHOTS__DESTINATION": store.as_uri()} if has_snapshots else {}
         if has_snapshots:  # A scheduled set could collide with the requested ones.
             settings["PERDURE_SNAPSHOTS__INTERVAL"] = "never"
-        cluster, service = ClusterServers(tmp_path, settings), InterpreterProcess(tmp_path)
+        cluster, service = Cluster(tmp_path, settings), InterpreterProcess(tmp_path)
         try:
             service.start()
             await wait_listening(service, service.port)

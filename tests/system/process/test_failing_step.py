@@ -4,10 +4,10 @@ import asyncio
 import sys
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import request
 
 pytestmark = pytest.mark.slow
 

@@ -11,10 +11,10 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import ClusterNode
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode
 from tools.repository import ROOT
 
 from perdure.proto.cluster import log_pb2, membership_pb2, session_pb2

@@ -6,11 +6,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.calls import NoResponse, post_json, request
 from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.polling import until
 from tests.support.ports import free_port
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, post_json, request
 
 pytestmark = pytest.mark.long
 

@@ -12,11 +12,11 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import Cluster
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_port
-from tests.system.process.calls import NoResponse, Response, post_json, request
-from tests.system.process.cluster import ClusterServers
 
 pytestmark = pytest.mark.long
 
@@ -36,7 +36,7 @@ class _Run:
         program = Path(__file__).with_name("limited_services.py")
         command = [sys.executable, "-m", "perdure", "run", "--port", str(self.port), str(program)]
         self.service = ManagedProcess("service", command, folder / "service.log")
-        self.cluster = ClusterServers(folder)
+        self.cluster = Cluster(folder)
         self.chance = random.Random(1)
 
     async def start(self) -> None:

@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.child_process import ManagedProcess
+from tests.support.cluster import PARTITIONS, Cluster
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, Response, post_json, request
-from tests.system.process.cluster import PARTITIONS, ClusterServers
 
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 
@@ -205,7 +205,7 @@ def test_steps_stay_on_their_workers_when_the_server_is_killed(tmp_path: Path) -
 
 def test_steps_stay_on_their_workers_when_the_leader_is_killed(tmp_path: Path) -> None:
     async def scenario() -> None:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         try:
             cluster.start()
             leader = await cluster.find_busiest()

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 from tests.storage.stores import STORES, open_client, running_store
+from tests.support.calls import NoResponse, post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import UNFINISHED, perdure
-from tests.system.process.calls import NoResponse, post_json, request
 
 from perdure.core.entropy import SystemEntropy
 from perdure.storage.encrypted_store import SealedStore

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import NoResponse, request
+from tests.support.cluster import ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_ports
-from tests.system.process.calls import NoResponse, request
-from tests.system.process.cluster import ClusterNode
 from tests.system.process.commands import perdure
 from tests.system.process.connected_clients import Clients, check_results
 from tests.system.process.processes import EXIT_CONFIGURATION

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import PARTITIONS, Cluster, ClusterNode
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import PARTITIONS, ClusterNode, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.commands import perdure, perdure_here
 from tests.system.process.crash import load
 from tests.system.process.driver import RunOptions
@@ -137,7 +138,7 @@ async def _wait_voters(node: ClusterNode, names: list[str]) -> None:
 
 def test_cluster_continues_after_metadata_restore(tmp_path: Path) -> None:
     async def play() -> ClusterRun:
-        cluster = ClusterServers(tmp_path)
+        cluster = Cluster(tmp_path)
         run = ClusterRun(tmp_path, RunOptions(seed=20_281, kills=0, clients=2), cluster)
         try:
             await run.start()

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import NoResponse, request
 from tests.support.child_process import ROOT, clean_environment
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.support.ports import free_ports
-from tests.system.process.calls import NoResponse, request
-from tests.system.process.cluster import ClusterNode, ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.commands import perdure
 from tests.system.process.crash import load
 from tests.system.process.driver import RunOptions
@@ -24,30 +24,18 @@ from tests.system.process.driver import RunOptions
 pytestmark = pytest.mark.long
 
 _SECONDS = 120.0
-_PORTS_EACH = 5
 
 
-class _Servers(ClusterServers):
+class _Servers(Cluster):
     """``nodes`` are running, and ``all_nodes`` also has the two machines that are added later."""
 
-    partition_count = 3
-
     def __init__(self, folder: Path) -> None:
-        base = free_ports(5 * _PORTS_EACH)
-        bases = {number: base + (number - 1) * _PORTS_EACH for number in range(1, 6)}
-        members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in (1, 2, 3))
         settings = {
             "PERDURE_SNAPSHOTS__DESTINATION": (folder / "snapshots").as_uri(),
             "PERDURE_SNAPSHOTS__INTERVAL": "never",
             "PERDURE_SNAPSHOTS__LOG_INTERVAL": "never",
-            "PERDURE_WORKER__PARTITION_COUNT": str(self.partition_count),
         }
-        self.all_nodes = [ClusterNode(folder, n, at, members, settings) for n, at in bases.items()]
-        self.nodes = self.all_nodes[:3]
-
-    def close(self) -> None:
-        for node in self.all_nodes:
-            node.close()
+        super().__init__(folder, settings, spare_count=2, partition_count=3)
 
 
 class _Operator:

@@ -11,9 +11,10 @@ import pytest
 from tests.storage.cloud_proxy import CloudProxy, Fate, cloud_proxy
 from tests.storage.destination import Destination
 from tests.storage.stores import running_store
+from tests.support.cluster import Cluster
 from tests.support.polling import until
 from tests.system.process.backups import check_kept, create_cluster_snapshots, perdure
-from tests.system.process.cluster import ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.counters import run_on
 from tests.system.process.driver import RunOptions, Submission
 from tests.system.process.ledger import LedgerReader
@@ -30,7 +31,7 @@ _SAVED_MIN = 20
 @pytest.mark.parametrize("kind", ["azurite", "gcs-imitation"])
 def test_doctor_passes_a_store_and_reports_a_missing_bucket(kind: str, tmp_path: Path) -> None:
     with running_store(kind, tmp_path / "store") as destination:
-        node = ClusterServers(tmp_path, destination.settings).nodes[0]
+        node = Cluster(tmp_path, destination.settings).nodes[0]
 
         def examine(url: str) -> dict:
             node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = url
@@ -103,6 +104,6 @@ def test_cluster_is_restored_despite_delays_throttling_and_lost_answers(
     with running_store(kind, tmp_path / "store") as destination:
         assert destination.endpoint_url is not None
         with cloud_proxy(destination.endpoint_url, _SEED) as proxy:
-            cluster = ClusterServers(tmp_path, destination.through(proxy.url).settings)
+            cluster = Cluster(tmp_path, destination.through(proxy.url).settings)
             with closing(ClusterRun(tmp_path, RunOptions(seed=_SEED, kills=0), cluster)) as run:
                 asyncio.run(_lose_and_restore(run, proxy, destination))

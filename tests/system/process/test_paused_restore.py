@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.calls import post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import post_json, request
 
 pytestmark = pytest.mark.long
 

@@ -6,10 +6,10 @@ import signal
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
 from tests.support.table_damage import damage_branch_pages, damage_header, damage_large_values
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.counters import SECONDS, Counters, run_on, succeed, under_load
 
 pytestmark = pytest.mark.long
@@ -70,7 +70,7 @@ async def _check_leads(node: ClusterNode, ledger: Counters) -> None:
 
 @pytest.mark.parametrize("find", [_find_at_startup, _find_after_crash, _find_while_following])
 def test_repaired_follower_runs_calls_as_leader(tmp_path: Path, find) -> None:
-    cluster = ClusterServers(tmp_path, {"PERDURE_WORKER__PARTITION_COUNT": "1"})
+    cluster = Cluster(tmp_path, {"PERDURE_WORKER__PARTITION_COUNT": "1"})
     cluster.partition_count = 1
     first, *others = cluster.nodes
 

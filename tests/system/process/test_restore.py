@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
+from tests.support.calls import post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import check_kept, create_snapshots, perdure
-from tests.system.process.calls import post_json, request
 from tests.system.process.driver import CrashRun, RunOptions, Submission
 
 pytestmark = pytest.mark.long

@@ -12,10 +12,10 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
+from tests.support.calls import post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
-from tests.system.process.calls import post_json, request
 from tests.system.process.crash import run_round
 from tests.system.process.driver import CrashRun, RunOptions
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from tests.storage.stores import STORES, running_store
+from tests.support.calls import post_json, request
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
-from tests.system.process.calls import post_json, request
 
 from perdure.core.timestamps import format_time, parse_time
 

@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from tests.support.calls import Response, post_json, request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_port
-from tests.system.process.calls import Response, post_json, request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.counters import run_on, succeed
 
 from perdure.server.node import CALLS_END_MS
@@ -86,7 +86,7 @@ async def _running(
     """Runs ``count`` nodes. The first ``with_program`` of them run the program; by default, all."""
     program = folder / "shop.py"
     program.write_text(_PROGRAM)
-    cluster = ClusterServers(folder, _SETTINGS)
+    cluster = Cluster(folder, _SETTINGS)
     nodes = cluster.nodes[:count]
     members = ", ".join(f"{node.node_name}={node.address}" for node in nodes)
     try:

@@ -6,11 +6,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_port
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.echo_service import HANDLER, SERVICE
 from tests.system.process.load_balancer import LoadBalancer
 
@@ -21,7 +21,7 @@ _PAUSE_SECONDS = 0.01
 _SECRET, _OTHER = "PERDURE_CLUSTER__SECRET_FILE", "PERDURE_CLUSTER__OTHER_SECRET_FILE"
 
 
-async def restart(cluster: ClusterServers, node: ClusterNode, settings: dict[str, str]) -> None:
+async def restart(cluster: Cluster, node: ClusterNode, settings: dict[str, str]) -> None:
     """Restarts a node with other settings, and waits until all nodes see each other."""
     assert await asyncio.to_thread(node.terminate) == 0, node.log_tail()
     node.environment.update(settings)
@@ -30,7 +30,7 @@ async def restart(cluster: ClusterServers, node: ClusterNode, settings: dict[str
     await cluster.wait_alive()
 
 
-async def replace_secret(cluster: ClusterServers, former: Path, new: Path) -> None:
+async def replace_secret(cluster: Cluster, former: Path, new: Path) -> None:
     """Restarts all nodes three times. In between, they have different settings."""
     for settings in (
         {_OTHER: str(new)},
@@ -41,7 +41,7 @@ async def replace_secret(cluster: ClusterServers, former: Path, new: Path) -> No
             await restart(cluster, node, settings)
 
 
-async def call_meanwhile(cluster: ClusterServers, former: Path, new: Path) -> LoadBalancer:
+async def call_meanwhile(cluster: Cluster, former: Path, new: Path) -> LoadBalancer:
     """Sends calls until the secret is replaced."""
     balancer = LoadBalancer([node.ingress_port for node in cluster.nodes])
     replacing = asyncio.create_task(replace_secret(cluster, former, new))
@@ -64,7 +64,7 @@ def test_no_call_fails_while_the_secret_is_replaced(tmp_path: Path) -> None:
     port = free_port()
     command = [sys.executable, "-m", "tests.system.process.echo_service", "--port", str(port)]
     echo = ManagedProcess("echo", command, tmp_path / "echo.log")
-    cluster = ClusterServers(tmp_path, {_SECRET: str(former)})
+    cluster = Cluster(tmp_path, {_SECRET: str(former)})
 
     async def run() -> LoadBalancer:
         echo.start()

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.calls import NoResponse, request
 from tests.support.child_process import ROOT
 from tests.support.polling import until, wait_for
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import NoResponse, request
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.full_disk import SCENARIO_SECONDS
 from tests.system.process.processes import EXIT_CONFIGURATION, EXIT_START
@@ -176,7 +176,7 @@ def test_data_directory_of_another_node_is_refused(server: ServerProcess) -> Non
     make_directory(server)
     other = server.data.rename(server.base_dir / "n2")
     before = contents(other)
-    server.command = ["n2" if part == "n1" else part for part in server.command]
+    server.command = [*server.command, "--node-name", "n2"]
     assert_refused(server, "DIR0002", "'n1'", "'n2'")
     assert contents(other) == before
 

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ROOT
+from tests.support.cluster import Cluster
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import create_snapshots
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.crash import load, run_round
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.previous_release import previous
@@ -169,7 +170,7 @@ async def _start_restored(run: CrashRun, server: ServerProcess, known: Sequence[
 def test_upgrade_and_key_rotation_leave_restorable_backups(
     tmp_path: Path, previous: tuple[str, ...]
 ) -> None:
-    cluster = ClusterServers(tmp_path, _settings(tmp_path))
+    cluster = Cluster(tmp_path, _settings(tmp_path))
     for node in cluster.nodes:
         _install(node, previous)
     run = ClusterRun(tmp_path, RunOptions(seed=73, kills=0, clients=2), cluster)

@@ -14,11 +14,12 @@ from types import SimpleNamespace
 import pytest
 from tests.storage.destination import Destination
 from tests.storage.stores import open_client, running_store
+from tests.support.calls import request
+from tests.support.cluster import Cluster
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.crash import load, run_round
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.programs import CELL
@@ -143,7 +144,7 @@ def test_single_node_with_encrypted_snapshots(
 
 def test_cluster(tmp_path: Path) -> None:
     store = Destination(tmp_path.as_uri())
-    cluster = ClusterServers(tmp_path, _settings(store))
+    cluster = Cluster(tmp_path, _settings(store))
     run = ClusterRun(tmp_path, RunOptions(seed=46, kills=0), cluster)
 
     async def migrate() -> None:
@@ -165,7 +166,7 @@ def test_stream_subscription_from_a_node_into_a_cluster(tmp_path: Path) -> None:
     # The set isn't a final one, so increments could follow it, which a split would refuse.
     flags = ("--set", f"snapshots.destination={old}", "--set", "snapshots.log-interval=never")
     server = ServerProcess(tmp_path, flags=flags)
-    cluster = ClusterServers(tmp_path, {"PERDURE_CLUSTER__RESTORE_FROM": split})
+    cluster = Cluster(tmp_path, {"PERDURE_CLUSTER__RESTORE_FROM": split})
     cluster.partition_count = _PARTITIONS  # the set decides, not the settings
 
     async def subscribe() -> None:

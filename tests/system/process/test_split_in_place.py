@@ -17,13 +17,14 @@ from types import SimpleNamespace
 import pytest
 from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 from tests.storage.stores import running_store
+from tests.support.calls import request
 from tests.support.child_process import ROOT, clean_environment
+from tests.support.cluster import Cluster
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process import dying_server
 from tests.system.process.backups import create_cluster_snapshots
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.crash import load, run_round
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.etcd_cluster import EtcdCluster
@@ -234,7 +235,7 @@ async def _split_while_nodes_die(operator: Operator) -> None:
 
 
 def _run_cluster(
-    folder: Path, cluster: ClusterServers, steps: Callable[[Operator], Awaitable[None]]
+    folder: Path, cluster: Cluster, steps: Callable[[Operator], Awaitable[None]]
 ) -> None:
     run = ClusterRun(folder, RunOptions(seed=81, kills=0, clients=4), cluster)
 
@@ -259,7 +260,7 @@ def test_cluster_on_s3_with_nodes_that_die(tmp_path: Path) -> None:
             "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
             _DESTINATION: f"s3://{make_bucket(url).bucket}/perdure",
         }
-        _run_cluster(tmp_path, ClusterServers(tmp_path, settings), _split_while_nodes_die)
+        _run_cluster(tmp_path, Cluster(tmp_path, settings), _split_while_nodes_die)
 
 
 def cluster_with_etcd(tmp_path: Path) -> None:

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 from tests.sdk.connected_processes import Server, connected
+from tests.support.calls import post_json, request
 from tests.support.child_process import ManagedProcess
+from tests.support.cluster import Cluster
 from tests.support.polling import until, wait_for
-from tests.system.process.calls import post_json, request
-from tests.system.process.cluster import ClusterServers
 from tests.system.process.commands import perdure
 
 pytestmark = pytest.mark.long
@@ -189,7 +189,7 @@ def test_timeout_still_counts_after_a_worker_has_died(tmp_path):
 
 
 def test_only_stalled_queues_are_reported(tmp_path):
-    cluster, program = ClusterServers(tmp_path), tmp_path / "jobs.py"
+    cluster, program = Cluster(tmp_path), tmp_path / "jobs.py"
     program.write_text(_PROGRAM)
     for node in cluster.nodes:
         node.command[2] = "tests.system.process.impatient_server"

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.cluster import Cluster
 from tests.support.polling import DEADLINE_SECONDS, until
-from tests.system.process.cluster import ClusterServers
 from tests.system.process.stream_clients import (
     MESSAGES,
     OWN,
@@ -19,15 +19,15 @@ from tests.system.process.stream_clients import (
 
 
 @pytest.fixture
-def servers(tmp_path: Path) -> Iterator[ClusterServers]:
-    servers = ClusterServers(tmp_path)
+def servers(tmp_path: Path) -> Iterator[Cluster]:
+    servers = Cluster(tmp_path)
     servers.start()
     yield servers
     servers.close()
 
 
 @pytest.mark.long
-def test_worker_sees_all_messages(servers: ClusterServers) -> None:
+def test_worker_sees_all_messages(servers: Cluster) -> None:
     async def scenario() -> None:
         await servers.wait_healthy()
         client, seen = Client(servers), set[str]()

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.calls import NoResponse, request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import Cluster
 from tests.support.polling import DEADLINE_SECONDS
 from tests.support.ports import free_port
-from tests.system.process.calls import NoResponse, request
-from tests.system.process.cluster import ClusterServers
 from tests.system.process.token_service import TOKENS
 
 _JSON = {"content-type": "application/json"}
@@ -23,8 +23,8 @@ _GONE = 410
 
 
 @pytest.fixture
-def servers(tmp_path: Path) -> Iterator[ClusterServers]:
-    servers = ClusterServers(tmp_path)
+def servers(tmp_path: Path) -> Iterator[Cluster]:
+    servers = Cluster(tmp_path)
     servers.start()
     yield servers
     servers.close()
@@ -33,7 +33,7 @@ def servers(tmp_path: Path) -> Iterator[ClusterServers]:
 class Reader(ABC):
     """Follows a stream through any node, and breaks off again and again."""
 
-    def __init__(self, servers: ClusterServers, path: str, seed: int) -> None:
+    def __init__(self, servers: Cluster, path: str, seed: int) -> None:
         self._servers = servers
         self._path = path
         self._chance = random.Random(seed)
@@ -112,9 +112,7 @@ class PlainReader(Reader):
 
 
 @pytest.mark.long
-def test_all_readers_end_with_what_the_handler_has_said(
-    servers: ClusterServers, tmp_path: Path
-) -> None:
+def test_all_readers_end_with_what_the_handler_has_said(servers: Cluster, tmp_path: Path) -> None:
     port = free_port()
     command = [sys.executable, "-m", "perdure", "run", str(_SERVICE), "--port", str(port)]
     service = ManagedProcess("service", command, tmp_path / "service.log", {})

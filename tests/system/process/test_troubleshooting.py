@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.support.table_damage import damage_branch_pages
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode, ClusterServers
 from tests.system.process.counters import (
     SECONDS,
     Counters,
@@ -44,7 +44,7 @@ async def _grow_voters(node: ClusterNode) -> None:
     )
 
 
-async def _change_addresses(cluster: ClusterServers) -> None:
+async def _change_addresses(cluster: Cluster) -> None:
     """The voters have moved before, so the metadata contains their old addresses."""
     for node in cluster.nodes:
         node.kill()  # with SIGTERM, the last node would wait half a minute for a successor
@@ -148,7 +148,7 @@ def test_procedures_lose_no_call(tmp_path: Path) -> None:
         "PERDURE_WORKER__PARTITION_COUNT": "2",
         "PERDURE_WORKER__TRIM_DELAY": "10s",
     }
-    cluster = ClusterServers(tmp_path, settings)
+    cluster = Cluster(tmp_path, settings)
     cluster.partition_count = 2
     for node in cluster.nodes:
         node.command = [

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import post_json, request
 from tests.support.child_process import wait_listening
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
-from tests.system.process.calls import post_json, request
 from tests.system.process.upgrade_data import (
     UpgradeServices,
     cluster_settings,

@@ -12,11 +12,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
+from tests.support.cluster import Cluster
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterRun, ClusterServers
+from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.crash import load, run_round
 from tests.system.process.driver import CrashRun, RunOptions
 from tests.system.process.previous_release import CURRENT
@@ -130,7 +131,7 @@ def test_single_node(tmp_path: Path, older: tuple[str, ...]) -> None:
 
 
 def test_cluster(tmp_path: Path, older: tuple[str, ...]) -> None:
-    cluster = ClusterServers(tmp_path, _settings(tmp_path))
+    cluster = Cluster(tmp_path, _settings(tmp_path))
     for node in cluster.nodes:
         _install(node, older)
     run = ClusterRun(tmp_path, RunOptions(seed=72, kills=0, clients=4), cluster)

@@ -10,11 +10,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.snapshot_generations import SECOND
-from tests.system.process.calls import request
 from tests.system.process.counters import Counters
 from tests.system.process.crash import load
 from tests.system.process.driver import RunOptions

@@ -11,10 +11,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.calls import request
 from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.cluster import ClusterNode
 from tests.support.polling import until
-from tests.system.process.calls import request
-from tests.system.process.cluster import ClusterNode
 from tests.system.process.commands import perdure, perdure_here
 from tests.system.process.two_zones import COUNTER_PROGRAM, SECONDS, TwoZones
 

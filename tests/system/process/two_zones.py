@@ -3,13 +3,12 @@
 from pathlib import Path
 from typing import Any
 
+from tests.support.calls import request
+from tests.support.cluster import PARTITIONS, Cluster
 from tests.support.polling import until
-from tests.support.ports import free_ports
-from tests.system.process.calls import request
-from tests.system.process.cluster import PARTITIONS, ClusterNode, ClusterServers
+from tests.support.ports import free_port
 
 SECONDS = 120.0
-_PORTS_EACH = 5
 COUNTER_PROGRAM = """
 from perdure import Object, handler, state
 
@@ -23,20 +22,15 @@ class Counter(Object):
 """
 
 
-class TwoZones(ClusterServers):
+class TwoZones(Cluster):
     """The nodes n1 and n2 in zone a, and n3 and n4 in zone b."""
 
     def __init__(self, folder: Path) -> None:
-        base = free_ports(4 * _PORTS_EACH + 1)
-        bases = [base + index * _PORTS_EACH for index in range(4)]
-        members = ", ".join(f"n{n}=127.0.0.1:{bases[n - 1]}" for n in (1, 2, 3))
-        self.nodes = [
-            ClusterNode(folder, n, bases[n - 1], members, {"PERDURE_CLUSTER__ZONE": zone})
-            for n, zone in enumerate("aabb", 1)
-        ]
-        self.partition_count = PARTITIONS
+        super().__init__(folder, node_count=4)
+        for node, zone in zip(self.nodes, "aabb", strict=True):
+            node.environment["PERDURE_CLUSTER__ZONE"] = zone
         self.zones = {"a": self.nodes[:2], "b": self.nodes[2:]}
-        self.service_port = base + 4 * _PORTS_EACH
+        self.service_port = free_port()
 
     async def wait_in_two_zones(self) -> None:
         """Waits until each partition has a leader, its log on all nodes, and three replicas."""

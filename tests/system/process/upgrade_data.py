@@ -17,13 +17,13 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from tests.support.calls import post_json, request
 from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.cluster import Cluster
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import wait_backed_up
-from tests.system.process.calls import post_json, request
-from tests.system.process.cluster import ClusterServers
 
 # As long as a directory is to be of use: results must not expire.
 RETENTION = "36500d"
@@ -160,7 +160,7 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
 
 
 async def _record_cluster_chain(folder: Path, environment: dict[str, str]) -> None:
-    cluster = ClusterServers(folder, environment)
+    cluster = Cluster(folder, environment)
     for node in cluster.nodes:
         node.command += server_flags(folder / "cluster-chain")
     first, services = cluster.nodes[0], UpgradeServices(folder)

@@ -4,12 +4,12 @@ it."""
 import re
 from pathlib import Path
 
+from tests.support.calls import request
 from tests.support.child_process import wait_listening
+from tests.support.cluster import led_partitions
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import request
 from tests.system.process.driver import CrashRun, RunOptions
-from tests.system.process.processes import led_partitions
 from tests.system.process.programs import CELL
 
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS

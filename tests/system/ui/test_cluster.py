@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.system.process.cluster import ClusterServers
+from tests.support.cluster import Cluster
 from tests.system.ui.conftest import DEADLINE_MS
 
 if TYPE_CHECKING:
@@ -29,9 +29,9 @@ void 0;
 
 
 @pytest.fixture(scope="module")
-def servers(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterServers]:
+def servers(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes. They start before the browser, whose driver has an event loop."""
-    servers = ClusterServers(tmp_path_factory.mktemp("cluster"))
+    servers = Cluster(tmp_path_factory.mktemp("cluster"))
     servers.start()
     try:
         asyncio.run(servers.wait_healthy())
@@ -43,7 +43,7 @@ def servers(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 
 @pytest.fixture
-def page(servers: ClusterServers, browser: "Browser") -> "Iterator[Page]":
+def page(servers: Cluster, browser: "Browser") -> "Iterator[Page]":
     page = browser.new_context(reduced_motion="reduce").new_page()
     page.set_default_timeout(DEADLINE_MS)
     page.goto(f"http://127.0.0.1:{servers.nodes[0].admin_port}/ui/cluster")
@@ -101,7 +101,7 @@ def test_node_is_drained_and_put_back(page: "Page") -> None:
 
 
 def test_each_page_names_what_keeps_the_cluster_from_working(
-    page: "Page", servers: ClusterServers
+    page: "Page", servers: Cluster
 ) -> None:
     servers.nodes[2].kill()
     cause = page.locator(".problems li").filter(has_text="n3 is dead")

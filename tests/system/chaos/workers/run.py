@@ -14,6 +14,7 @@ from dataclasses import asdict, replace
 from itertools import count, cycle
 from pathlib import Path
 
+from tests.support.calls import NoResponse, Response, post_json, request
 from tests.support.child_process import ProcessFailed
 from tests.system.chaos.cluster_view import ADMIN, INGRESS, ClusterView, tail
 from tests.system.chaos.workers import checks, program
@@ -22,7 +23,6 @@ from tests.system.chaos.workers.program import STOP_GRACE_SECONDS, Job, Work
 from tests.system.namespaces.compose import Service, read_services
 from tests.system.namespaces.links import Link
 from tests.system.namespaces.machine import IMAGES, Container, Machine
-from tests.system.process.calls import NoResponse, Response, post_json, request
 from tools.repository import ROOT
 
 NEW_RELEASE = str(ROOT / "src")

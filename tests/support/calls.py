@@ -5,6 +5,7 @@ It is written separately, so that tests don't depend on the product's own HTTP c
 
 import asyncio
 import json
+import urllib.request
 from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
@@ -100,6 +101,24 @@ async def post_json(
     """Sends a JSON document with POST; see ``request``."""
     typed = {"content-type": "application/json", **(headers or {})}
     return await request(port, "POST", path, json.dumps(document).encode(), typed)
+
+
+def send_json(
+    method: str, url: str, body: object = None, timeout: float = 60, key: str = ""
+) -> Any:
+    """Sends a blocking request, and returns the decoded response. ``key`` is the idempotency key.
+
+    Raises:
+        urllib.error.URLError: the request failed, or the status wasn't 2xx.
+    """
+    content = None if body is None else json.dumps(body).encode()
+    headers = {} if body is None else {"content-type": "application/json"}
+    if key:
+        headers["idempotency-key"] = key
+    sent = urllib.request.Request(url, content, headers, method=method)
+    with urllib.request.urlopen(sent, timeout=timeout) as response:
+        text = response.read()
+    return json.loads(text) if text else None
 
 
 def _head(

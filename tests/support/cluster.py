@@ -1,28 +1,18 @@
-"""Three perdure servers that form a cluster, and a crash run against them.
-
-Requests go to the nodes in turn, whether they are up or not. If a node is down, the client uses the
-next one, as with a load balancer.
-"""
+"""Server processes that form a cluster on loopback."""
 
 import signal
-import sys
 import time
-from collections.abc import Mapping
-from itertools import chain, count
+from collections.abc import Mapping, Sequence
+from itertools import chain
 from pathlib import Path
-from urllib.parse import quote
 
-from tests.support.child_process import ManagedProcess, wait_listening
+from tests.support.calls import NoResponse, request
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.ports import free_ports
 from tests.support.server_process import ServerProcess
-from tests.system.process.calls import request
-from tests.system.process.driver import CrashRun, RunOptions
-from tests.system.process.processes import led_partitions
-from tests.system.process.programs import CELL
 
-NODES = 3
 PARTITIONS = 8
+_VOTERS = 3
 _PORTS_EACH = 5
 
 
@@ -32,31 +22,20 @@ class ClusterNode(ServerProcess):
     def __init__(
         self, folder: Path, number: int, base: int, members: str, settings: Mapping[str, str]
     ) -> None:
-        super().__init__(folder / f"node-{number}")
-        self.node_name = f"n{number}"
         self.address = f"127.0.0.1:{base}"
-        self.ingress_port, self.admin_port, self.own_port = base + 2, base + 3, base + 4
-        ManagedProcess.__init__(
-            self,
-            self.node_name,
-            [sys.executable, "-m", "perdure", "server", "--base-dir", str(self.base_dir)],
-            folder / f"node-{number}.log",
-            {
-                "PERDURE_NODE_NAME": self.node_name,
+        super().__init__(
+            folder / f"node-{number}",
+            node_name=f"n{number}",
+            ports=(base + 2, base + 3, base + 4),
+            settings={
                 "PERDURE_CLUSTER__MEMBERS": members,
                 "PERDURE_CLUSTER__BIND_ADDRESS": self.address,
-                "PERDURE_INGRESS__BIND_ADDRESS": f"127.0.0.1:{self.ingress_port}",
-                "PERDURE_ADMIN__BIND_ADDRESS": f"127.0.0.1:{self.admin_port}",
-                "PERDURE_BIND_ADDRESS": f"127.0.0.1:{self.own_port}",
                 "PERDURE_WORKER__PARTITION_COUNT": str(PARTITIONS),
                 "PERDURE_LOG_FORMAT": "compact",
                 **settings,
             },
         )
-
-    @property
-    def data(self) -> Path:
-        return self.base_dir / self.node_name
+        self.name, self.log_path = self.node_name, folder / f"node-{number}.log"
 
     async def led(self) -> set[int]:
         """Returns the partitions that the node leads; none if it doesn't respond."""
@@ -81,20 +60,33 @@ class ClusterNode(ServerProcess):
         self.check_alive().send_signal(number)
 
 
-class ClusterServers:
-    """The three servers of the cluster."""
+class Cluster:
+    """The nodes n1, n2 and so on, of which the first three are the metadata voters.
 
-    partition_count = PARTITIONS
+    ``start`` and the waits concern ``nodes``, which a test may change. ``all_nodes`` also has the
+    ``spare_count`` nodes that the test starts itself. Every node gets ``settings`` and ``flags``.
+    """
 
-    def __init__(self, folder: Path, settings: Mapping[str, str] | None = None) -> None:
-        base = free_ports(NODES * _PORTS_EACH)
-        numbers = range(1, NODES + 1)
-        bases = {number: base + (number - 1) * _PORTS_EACH for number in numbers}
-        members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in numbers)
-        self.nodes = [
-            ClusterNode(folder, number, bases[number], members, settings or {})
-            for number in numbers
-        ]
+    def __init__(
+        self,
+        folder: Path,
+        settings: Mapping[str, str] | None = None,
+        *,
+        flags: Sequence[str] = (),
+        node_count: int = 3,
+        spare_count: int = 0,
+        partition_count: int = PARTITIONS,
+    ) -> None:
+        total = node_count + spare_count
+        first = free_ports(total * _PORTS_EACH)
+        bases = [(index + 1, first + index * _PORTS_EACH) for index in range(total)]
+        members = ", ".join(f"n{number}=127.0.0.1:{base}" for number, base in bases[:_VOTERS])
+        settings = {"PERDURE_WORKER__PARTITION_COUNT": str(partition_count), **(settings or {})}
+        self.partition_count = partition_count
+        self.all_nodes = [ClusterNode(folder, n, base, members, settings) for n, base in bases]
+        self.nodes = self.all_nodes[:node_count]
+        for node in self.all_nodes:
+            node.command = [*node.command, *flags]
 
     def start(self) -> None:
         for node in self.nodes:
@@ -173,56 +165,18 @@ class ClusterServers:
         return max(self.nodes, key=lambda node: led[node.node_name])
 
     def close(self) -> None:
-        for node in self.nodes:
+        for node in (*self.all_nodes, *self.nodes):
             node.close()
 
 
-class ClusterRun(CrashRun):
-    """Runs random programs against all nodes in turn, and measures the longest waits."""
-
-    def __init__(self, folder: Path, options: RunOptions, cluster: ClusterServers) -> None:
-        super().__init__(folder, options, cluster.nodes[0])
-        self.cluster = cluster
-        self.pauses: dict[str, float] = {}
-        self._request_numbers = count()
-        self._waits: list[tuple[float, float]] = []
-
-    @property
-    def ingress_port(self) -> int:
-        """The port of another node for each request."""
-        nodes = self.cluster.nodes
-        return nodes[next(self._request_numbers) % len(nodes)].ingress_port
-
-    def check_alive(self) -> None:
-        """Fails if any of the nodes ended by itself."""
-        for node in self.cluster.nodes:
-            node.check_alive()
-
-    async def start(self) -> None:
-        """Starts all nodes, registers the service at the last one, and waits until the others
-        know it."""
-        self.service.start()
-        await wait_listening(self.service, self.service.port)
-        self.cluster.start()
-        await self.cluster.wait_healthy()
-        await self.cluster.nodes[-1].register(self.service.port)
-        for node in self.cluster.nodes:
-            await node.wait_for_service(CELL)
-
-    def close(self) -> None:
-        self.cluster.close()
-        super().close()
-
-    async def read_repeatedly(self, key: str) -> None:
-        """Reads a cell repeatedly and records each waiting time."""
-        while not self.is_stopping.is_set():
-            began = time.monotonic()
-            response = await self.get(f"/{CELL}/{quote(key, safe='')}/read")
-            self.expect(response.status == 200, f"reading {key} gave {response}")
-            self._waits.append((began, time.monotonic()))
-            await self.wait_briefly()
-
-    def record_pause(self, what: str, since: float) -> None:
-        """Records the longest wait among the responses that arrived after ``since``."""
-        waits = (ended - began for began, ended in self._waits if ended > since)
-        self.pauses[what] = round(max(waits, default=0.0), 2)
+async def led_partitions(port: int) -> set[int]:
+    """Returns the partitions that a node leads, from its metrics; none if it doesn't respond."""
+    try:
+        response = await request(port, "GET", "/metrics")
+    except NoResponse:
+        return set()
+    return {
+        int(line.split('partition="')[1].split('"')[0])
+        for line in response.body.decode().splitlines()
+        if line.startswith("perdure_partition_is_leading{") and line.endswith(" 1.0")
+    }
