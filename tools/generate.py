@@ -17,6 +17,7 @@ _PAGES = {
     "docs/admin-api.md": "perdure.admin.api.openapi.reference_page",
     "docs/cli.md": "perdure.cli.reference_page",
     "docs/configuration.md": "perdure.node.config.reference_page",
+    "docs/errors/README.md": "tools.error_index",
     "docs/metrics.md": "perdure.admin.metrics.reference_page",
     "docs/python/api.md": "tools.api_reference",
 }
