@@ -4,6 +4,7 @@ import re
 
 import pytest
 from tests.support.syntax import outline, python_files
+from tools import error_index
 from tools.repository import ROOT, SOURCES
 
 from perdure.core.errors import PerdureError, catalogue
@@ -11,6 +12,8 @@ from perdure.core.errors import PerdureError, catalogue
 PAGES = ROOT / "docs" / "errors"
 CODES = sorted(catalogue())
 _CODE = re.compile(r"[A-Z]{2,5}[0-9]{4}")
+# A page of this length fits on one screen, so its remedy is easy to find without a heading.
+_WORDS_WITHOUT_HEADING_MAX = 200
 
 
 def test_each_code_has_one_page() -> None:
@@ -47,16 +50,18 @@ def test_errors_are_declared_in_core() -> None:
 def test_page_has_title_and_sections(code: str) -> None:
     path = PAGES / f"{code}.md"
     text = path.read_text()
-    title = text.splitlines()[0]
+    title, opening, *_ = text.split("\n\n")
     assert title == f"# {code}: {catalogue()[code].title}"
-    for heading in ("## What happened", "## Why", "## What to do"):
-        assert heading in text, f"{path.name}: {heading} is missing"
+    assert re.match(r"[A-Za-z`]", opening), f"{path.name}: start with a paragraph on the cause"
+    if len(text.split()) > _WORDS_WITHOUT_HEADING_MAX:
+        assert "\n## What to do\n" in text, f"{path.name}: a long page needs '## What to do'"
     for mentioned in _CODE.findall(text):
         assert mentioned in CODES, f"{path.name} mentions {mentioned}, which doesn't exist"
 
 
 def test_index_lists_all_codes() -> None:
     index = (PAGES / "README.md").read_text()
+    assert index == error_index.text(), "run `make generate`"
     for code, kind in catalogue().items():
         assert f"| [{code}]({code}.md) | {kind.title} |" in index
 
