@@ -1,4 +1,5 @@
-# `make help` lists the targets. `make demo` and `make test` need no prior set-up.
+# `make help` lists the targets, from the comments that start with ##. None needs prior set-up.
+.DEFAULT_GOAL := help
 PACKAGES := $(patsubst %/DESIGN.md,%,$(wildcard */DESIGN.md))
 # ROOM is the former name of this variable.
 PACKAGE ?= $(ROOM)
@@ -30,19 +31,6 @@ PYTEST_UNLIMITED = $(BIN)/python -m pytest --timeout 0 -s
 # Two runs of pip must not change .venv at the same time.
 .NOTPARALLEL:
 
-help:  ## List the targets.
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 22
-
-links:  ## Recreate the symlinks, if Git checked them out as plain files.
-	@echo "Recreating the checkout's symlinks"
-	@for package in $(PACKAGES); do ln -sfn ../../$$package src/perdure/$$package; done
-	@ln -sfn ../../docs admin/ui/manual
-
-install: $(GROUP)-dev  ## Install the server and all development tools in .venv.
-
-hooks:  ## Configure Git to check your commit messages in this checkout.
-	git config core.hooksPath .ci/hooks
-
 identify = $(shell $(1) -c 'import os, sys; print(os.path.realpath(sys.base_prefix), sys.version)' 2>/dev/null)
 # A virtual environment keeps its first interpreter, even if creating it failed, so it has to be
 # cleared for another one. The default PYTHON never replaces an environment that has pip.
@@ -72,162 +60,262 @@ $(GROUP)-%: $(SERVER)
 	@$(PIP_INSTALL) --build-constraint $(CONSTRAINTS) --group $*
 	@touch $@
 
-# Doesn't depend on `install`, which fails while the pins contradict pyproject.toml.
-constraints: | $(BIN)/pip  ## Refresh constraints.txt with releases that are at least a week old (KEEP=1 to change only what must change).
-	@$(PIP_INSTALL) uv
-	$(BIN)/python -m tools.constraints $(if $(KEEP),--keep)
+##@ Try
 
-generate: install $(GROUP)-proto  ## Refresh all generated files: protobuf bindings, reference pages and golden files.
-	$(BIN)/python -m tools.generate
-
-demo: $(SERVER)  ## Show a purchase that survives a kill -9.
+## Show a purchase that survives a kill -9.
+demo: $(SERVER)
 	$(BIN)/python -m examples.demo
 
-cluster-demo: $(GROUP)-restate  ## Show a three-node cluster that keeps selling while two nodes are killed.
+## Show a three-node cluster that keeps selling while two nodes are killed.
+cluster-demo: $(GROUP)-restate
 	$(BIN)/python -m examples.cluster_demo
 
-lint: $(GROUP)-lint  ## Run the linter, and check the formatting and the imports.
+##@ Develop
+
+## List the targets.
+help:
+	@awk -F: '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
+		/^## / { text = text indent substr($$0, 4); indent = sprintf("\n%20s", "") } \
+		/^[a-z-]+:/ && text { printf "  %-18s%s\n", $$1, text; text = indent = "" }' Makefile
+
+## Install the server and all development tools in .venv.
+## PYTHON=python3.13 chooses the interpreter, here and for every other target.
+install: $(GROUP)-dev
+
+## Run the linter, and check the formatting and the imports.
+lint: $(GROUP)-lint
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports
 
-check: lint install  ## Run `make lint`, the type checker, and the layout, style and documentation checks.
+## Run `make lint`, the type checker, and the layout, style and docs checks.
+check: lint install
 	$(BIN)/mypy
 	$(BIN)/mypy --config-file tests/mypy_windows.ini
 	$(BIN)/mypy --config-file tests/mypy_tutorial.ini
 	$(PYTEST) --suite check
 
-# Leaves out `ai`, whose frameworks take seconds to import.
-quick: install  ## Run the unit tests without the slow ones (PACKAGE=engine for one package).
-	$(PYTEST) -m 'not slow and not long' $(addprefix tests/,$(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) features compatibility/golden))
-
-# tests/support/suites.py divides the tests among check, test, test-all, test-ui and the long parts.
-test: PROCESSES := 3
-test: $(GROUP)-test  ## Run the fast tests and the smoke tests: kill -9, a cluster, the README.
-	$(PYTEST) --suite test
-
-# Slow tests spend much of their time waiting, so they get more workers than cores.
-test-all $(filter-out long-simulation,$(LONG_PARTS)): PROCESSES := 4
-test-all: install  ## Run the slower tests that every commit needs: official SDKs, agents, PostgreSQL, essential procedures.
-	$(PYTEST) --suite $@
-
-long: $(LONG_PARTS)  ## Run all long parts, which takes about two hours.
-
-long-cluster: install  ## Run the long tests of procedures on real processes.
-	$(PYTEST) --suite $@
-
-long-backup: install  ## Run the long tests of object stores, restores, splits and upgrades.
-	$(PYTEST) --suite $@
-
-long-simulation: install  ## Run more seeds of each simulation, and check that it notices broken rules.
-	$(PYTEST) --suite $@
-
-long-sdk: test-pythons  ## Run `make test-pythons`, and the long tests of the SDK, agents and databases.
-	$(PYTEST) --suite $@
-
-long-interfaces: test-ui  ## Run `make test-ui`, and the long tests of the admin API and the command line.
-	$(PYTEST) --suite $@
-
-long-conformance: install  ## Test all other SDKs, and the remaining transports and protocol versions.
-	$(MAKE) sdks QUICK=1
-	$(PYTEST) --suite $@
-
-long-deploy: compose  ## Run `make compose`, the type checker for macOS, and the long tests of the server, Helm and wheels.
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
-	$(PYTEST) --suite $@
-
-test-newest:  ## Run `make test check test-all` with the newest versions of all libraries, in build/newest (TARGETS=test).
-	rm -rf build/newest
-	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
-
-test-pythons: install  ## Run the SDK, embedding and Django tests on the oldest and newest Python, and the saga tests on the image's (PYTHONS="3.12 3.13" for others, QUICK=1, TESTS=).
-	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(if $(QUICK),--quick) $(PYTEST_OPTIONS) $(TESTS)
-
-sdks: install  ## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed (LANG=go for one, QUICK=1 for streaming only).
-	LANG=C.UTF-8 $(BIN)/python -m tests.compatibility.conformance.sdk_builds \
-		$(if $(filter command,$(origin LANG)),$(LANG)) $(if $(QUICK),--quick)
-
-compat: install  ## Run the conformance suite against perdure and Restate's server, and list the differences (TESTS=).
-	$(BIN)/python -m tests.compatibility.conformance.compare $(TESTS)
-
-release: install $(GROUP)-release  ## Build the wheel and the source archive in dist/, and test both in clean environments.
-	$(BIN)/python -m tools.release
-
-site: install $(GROUP)-site  ## Build the documentation as a searchable website in build/site/html.
-	$(BIN)/python -m tools.website
+## Refresh the protobuf bindings, the reference pages and the golden files.
+generate: install $(GROUP)-proto
+	$(BIN)/python -m tools.generate
 
 proto: generate
 
-ui-vendor: install  ## Update the vendored libraries of the web UI.
+## Configure Git to check your commit messages in this checkout.
+hooks:
+	git config core.hooksPath .ci/hooks
+
+## Recreate the symlinks, if Git checked them out as plain files.
+links:
+	@echo "Recreating the checkout's symlinks"
+	@for package in $(PACKAGES); do ln -sfn ../../$$package src/perdure/$$package; done
+	@ln -sfn ../../docs admin/ui/manual
+
+# Doesn't depend on `install`, which fails while the pins contradict pyproject.toml.
+## Refresh constraints.txt with releases that are at least a week old.
+## KEEP=1 changes only what must change.
+constraints: | $(BIN)/pip
+	@$(PIP_INSTALL) uv
+	$(BIN)/python -m tools.constraints $(if $(KEEP),--keep)
+
+## Update the vendored libraries of the web UI.
+ui-vendor: install
 	$(BIN)/python -m tools.ui_vendoring
 
-test-ui: install $(GROUP)-ui  ## Test the web UI in Chromium, if it is installed, and save screenshots in build/ui (QUICK=1 only opens each page).
+##@ Test
+
+# All tests of `ai` need the agent frameworks, so they run only on request.
+QUICK_FOLDERS = $(or $(PACKAGE),$(filter-out ai,$(PACKAGES)) features compatibility/golden)
+IS_AI = $(filter ai ai/%,$(PACKAGE))
+## Run the fast unit tests. PACKAGE=engine selects one package.
+quick: $(GROUP)-$(if $(IS_AI),dev,test)
+	$(PYTEST) --divide-modules $(if $(IS_AI),,--suite test) -m 'not slow and not long' \
+		$(addprefix tests/,$(QUICK_FOLDERS))
+
+# tests/support/suites.py divides the tests among check, test, test-all, test-ui and the long parts.
+test: PROCESSES := 3
+## Run the fast tests and the smoke tests: kill -9, a cluster, the README.
+## PROCESSES=8 uses more cores, here and in the other suites.
+test: $(GROUP)-test
+	$(PYTEST) --divide-modules --suite test
+
+# Slow tests spend much of their time waiting, so they get more workers than cores.
+test-all $(filter-out long-simulation,$(LONG_PARTS)): PROCESSES := 4
+## Run the slower tests that every commit needs: official SDKs, agents, PostgreSQL
+## and essential procedures. TESTS='-k upgrade' selects some.
+test-all: install
+	$(PYTEST) --suite $@ $(TESTS)
+
+## Test the web UI in Chromium, if installed, and save screenshots in build/ui.
+## QUICK=1 only opens each page.
+test-ui: install $(GROUP)-ui
 	$(BIN)/python -m pytest --quiet $(TIMINGS) --suite test-ui $(if $(QUICK),tests/system/ui/test_pages.py)
 
-test-kafka: install  ## Test subscriptions against a real Kafka broker, if Java 17 and Maven are installed.
+## Test the SDK, embedding and Django on the oldest and newest Python, and sagas
+## on the image's. Options: PYTHONS="3.12 3.13" QUICK=1 TESTS=
+test-pythons: install
+	$(BIN)/python -m tools.pythons $(if $(PYTHONS),--versions $(PYTHONS)) $(if $(QUICK),--quick) $(PYTEST_OPTIONS) $(TESTS)
+
+## Run `make test check test-all` with the newest versions of all libraries, in
+## build/newest. TARGETS=test selects other targets.
+test-newest:
+	rm -rf build/newest
+	$(MAKE) $(or $(TARGETS),test check test-all) VENV=build/newest CONSTRAINTS=/dev/null
+
+## Test subscriptions against a Kafka broker, if Java 17 and Maven are installed.
+test-kafka: install
 	$(BIN)/python -m pytest --quiet tests/integrations/kafka
 
-bench: install  ## Benchmark perdure against similar systems, with results in bench/results/ (QUICK=1 for a short run).
+## Test the Go, Java, Kotlin and Rust SDKs, if their tools are installed.
+## LANG=go selects one, and QUICK=1 tests only streaming.
+sdks: install
+	LANG=C.UTF-8 $(BIN)/python -m tests.compatibility.conformance.sdk_builds \
+		$(if $(filter command,$(origin LANG)),$(LANG)) $(if $(QUICK),--quick)
+
+## Run the conformance suite against perdure and Restate's server, and list the
+## differences. TESTS='-k workflow' selects some tests.
+compat: install
+	$(BIN)/python -m tests.compatibility.conformance.compare $(TESTS)
+
+## Run the README's Docker Compose commands. KEEP=1 keeps the images.
+compose-recipe: install
+	$(BIN)/python -m tests.system.containers recipe $(if $(KEEP),--keep)
+
+## Run all of the following parts, which takes about two hours.
+long: $(LONG_PARTS)
+
+## Run the long tests of procedures on real processes.
+long-cluster: install
+	$(PYTEST) --suite $@
+
+## Run the long tests of object stores, restores, splits and upgrades.
+long-backup: install
+	$(PYTEST) --suite $@
+
+## Run more seeds of each simulation, and check that it notices broken rules.
+long-simulation: install
+	$(PYTEST) --suite $@
+
+## Run `make test-pythons`, and the long tests of the SDK, agents and databases.
+long-sdk: test-pythons
+	$(PYTEST) --suite $@
+
+## Run `make test-ui`, and the long tests of the admin API and the command line.
+long-interfaces: test-ui
+	$(PYTEST) --suite $@
+
+## Test all other SDKs, and the remaining transports and protocol versions.
+long-conformance: install
+	$(MAKE) sdks QUICK=1
+	$(PYTEST) --suite $@
+
+## Run `make compose`, mypy for macOS, and the long server, Helm and wheel tests.
+long-deploy: compose
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(PYTEST) --suite $@
+
+##@ Stress
+
+## Run the power-loss simulations with SEEDS seeds. SEED=17 runs a single one.
+sim: install
+	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/simulation
+
+## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM.
+## PERMANENT=1 leaves links broken, and BACKUP=1 adds continuous backup.
+sim-cluster: install
+	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation.harness.cluster.cluster_run --seeds $(SEEDS) \
+		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent) $(if $(BACKUP),--backup)
+
+## Run and replay SEEDS random programs on the SDK's event loop, from seed FROM.
+histories: install
+	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)
+
+## Run kill -9 KILLS times under load, and time a start with 100,000 invocations.
+crash: install
+	CRASH_KILLS=$(KILLS) $(PYTEST_UNLIMITED) tests/system/process
+
+## Scale from 1 node to 3, 5 and back to 3 under load and crashes, ROUNDS times.
+grow: install
+	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/system/process/test_growth.py
+
+## Inject network, process, disk and zone faults into a cluster. Needs root.
+## Options: FAULT= ZONES= SECONDS= SEED= TIMES=
+chaos: install $(GROUP)-chaos
+	$(BIN)/python -m tests.system.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(addprefix --zones ,$(ZONES)) $(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
+
+## Run long steps while workers and nodes fail. Needs root.
+## Options: FAULT= SECONDS= SEED=
+chaos-workers: install
+	$(BIN)/python -m tests.system.chaos.workers $(addprefix --fault ,$(FAULT)) \
+		$(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
+
+## Cut the power of real file systems under nodes and clusters. Needs root.
+## Options: SCENARIO= FS= CUTS= SEED= JOBS=
+power: install
+	$(BIN)/python -m tests.system.power $(addprefix --scenario ,$(SCENARIO)) $(addprefix --file-system ,$(FS)) \
+		$(if $(CUTS),--cuts $(CUTS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
+
+## Check for lost calls under load, on your own cluster (URLS=) or, as root, on a
+## node with faults (CLUSTER=1 for three). Options: MINUTES= RATE= SEED=
+soak: $(if $(URLS),$(SERVER),install $(GROUP)-chaos)
+	$(BIN)/python -m bench.soak $(addprefix --url ,$(URLS)) $(if $(CLUSTER),--cluster) \
+		$(addprefix --minutes ,$(MINUTES)) $(addprefix --rate ,$(RATE)) $(addprefix --seed ,$(SEED))
+
+## Send a million HTTP streams through one client and server.
+soak-http: install
+	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak
+
+## Test deploy/compose.yaml under load: crashes, an upgrade and a restore.
+## Options: COMPOSE=podman-compose FROM= KEEP=1
+compose: install
+	$(BIN)/python -m tests.system.containers compose $(if $(COMPOSE),--compose '$(COMPOSE)') \
+		$(if $(KEEP),--keep) $(if $(FROM),--previous $(FROM))
+
+## Test docs/kubernetes.md on a real cluster under load. Needs root, Linux and
+## micromamba. KEEP=1 keeps the images.
+kubernetes: install
+	$(BIN)/python -m tests.system.containers kubernetes $(if $(KEEP),--keep)
+
+##@ Benchmark
+
+## Benchmark perdure against similar systems, with results in bench/results/.
+## QUICK=1 makes a short run. BENCH= passes other arguments.
+bench: install
 	$(BIN)/python -m bench $(if $(QUICK),--quick) $(BENCH)
 
-bench-cluster: install  ## Measure latency between zones and capacity by number of nodes; needs root (BENCH="pause --trials 5").
+## Measure latency between zones and capacity by number of nodes. Needs root.
+## Example: BENCH="pause --trials 5"
+bench-cluster: install
 	$(BIN)/python -m bench.cluster $(BENCH)
 
-bench-features: install  ## Benchmark streams and schedules, and their overhead for calls that don't use them.
+## Run workloads at two sizes, and compare their costs with the targets.
+## Example: BENCH="sleepers --sizes 1000000"
+bench-growth: install
+	$(BIN)/python -m bench.shapes $(BENCH)
+
+## Measure what continuous backup protects and costs, against the targets.
+## Example: BENCH="lost-disk throughput"
+bench-backup: install
+	$(BIN)/python -m bench.backup $(BENCH)
+
+## Measure what features cost relative to their baselines, against the targets.
+## Example: BENCH="timers tracing"
+bench-ratios: install
+	$(BIN)/python -m bench.ratios $(BENCH)
+
+## Benchmark streams and schedules, and their overhead for other calls.
+bench-features: install
 	$(BIN)/python -m bench.streams --rate 100
 	$(BIN)/python -m bench.schedules
 	$(BIN)/python -m bench.unused_features
 
-bench-growth: install  ## Run workloads at two sizes, and compare their costs with the targets (BENCH="sleepers --sizes 1000000").
-	$(BIN)/python -m bench.shapes $(BENCH)
+##@ Release
 
-bench-backup: install  ## Measure what continuous backup protects and costs, against the targets (BENCH="lost-disk throughput").
-	$(BIN)/python -m bench.backup $(BENCH)
+## Build the wheel and source archive in dist/, and test that both install.
+release: install $(GROUP)-release
+	$(BIN)/python -m tools.release
 
-bench-ratios: install  ## Measure what features cost relative to their baselines, against the targets (BENCH="timers tracing").
-	$(BIN)/python -m bench.ratios $(BENCH)
-
-crash: install  ## Run kill -9 KILLS times under random load, and time a start with 100,000 invocations.
-	CRASH_KILLS=$(KILLS) $(PYTEST_UNLIMITED) tests/system/process
-
-chaos: install $(GROUP)-chaos  ## Inject network, process, disk and zone faults into a cluster; needs root (FAULT= ZONES= SECONDS= SEED= TIMES=).
-	$(BIN)/python -m tests.system.chaos $(addprefix --fault ,$(FAULT)) $(if $(SECONDS),--seconds $(SECONDS)) \
-		$(addprefix --zones ,$(ZONES)) $(if $(SEED),--seed $(SEED)) $(if $(TIMES),--rounds $(TIMES))
-
-chaos-workers: install  ## Run long steps while workers and nodes fail; needs root (FAULT= SECONDS= SEED=).
-	$(BIN)/python -m tests.system.chaos.workers $(addprefix --fault ,$(FAULT)) \
-		$(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
-
-power: install  ## Cut the power of real file systems under nodes and clusters; needs root (SCENARIO= FS= CUTS= SEED= JOBS=).
-	$(BIN)/python -m tests.system.power $(addprefix --scenario ,$(SCENARIO)) $(addprefix --file-system ,$(FS)) \
-		$(if $(CUTS),--cuts $(CUTS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
-
-compose-recipe: install  ## Run the README's Docker Compose commands.
-	$(BIN)/python -m tests.system.containers recipe $(if $(KEEP),--keep)
-
-compose: install  ## Test deploy/compose.yaml under load: crashes, an upgrade, a restore (COMPOSE=podman-compose for Podman).
-	$(BIN)/python -m tests.system.containers compose $(if $(COMPOSE),--compose '$(COMPOSE)') \
-		$(if $(KEEP),--keep) $(if $(FROM),--previous $(FROM))
-
-kubernetes: install  ## Test docs/kubernetes.md on a real cluster under load; needs root, Linux and micromamba.
-	$(BIN)/python -m tests.system.containers kubernetes $(if $(KEEP),--keep)
-
-sim: install  ## Run the power-loss simulations with SEEDS seeds (SEED=n for a single one).
-	SIM_SEEDS=$(SEEDS) $(PYTEST_UNLIMITED) tests/simulation
-
-sim-cluster: install  ## Simulate SEEDS whole clusters in JOBS processes, starting at seed FROM (PERMANENT=1 leaves links broken, BACKUP=1 adds continuous backup).
-	PYTHONHASHSEED=0 $(BIN)/python -m tests.simulation.harness.cluster.cluster_run --seeds $(SEEDS) \
-		--from $(or $(FROM),0) $(if $(JOBS),--jobs $(JOBS)) $(if $(PERMANENT),--permanent) $(if $(BACKUP),--backup)
-
-histories: install  ## Run and replay SEEDS random programs on the SDK's event loop, starting at seed FROM.
-	$(BIN)/python -m tests.sdk.random_program --seeds $(SEEDS) --from $(or $(FROM),0)
-
-grow: install  ## Scale from one node to three, five and back to three under load and crashes, ROUNDS times.
-	GROW_ROUNDS=$(ROUNDS) $(PYTEST_UNLIMITED) tests/system/process/test_growth.py
-
-soak: $(if $(URLS),$(SERVER),install $(GROUP)-chaos)  ## Check for lost calls under load, on your own cluster (URLS=), or on a node (CLUSTER=1 for three) with faults, which needs root (MINUTES= RATE= SEED=).
-	$(BIN)/python -m bench.soak $(addprefix --url ,$(URLS)) $(if $(CLUSTER),--cluster) \
-		$(addprefix --minutes ,$(MINUTES)) $(addprefix --rate ,$(RATE)) $(addprefix --seed ,$(SEED))
-
-soak-http: install  ## Send a million HTTP streams through one client and server.
-	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak
+## Build the documentation as a searchable website in build/site/html.
+site: install $(GROUP)-site
+	$(BIN)/python -m tools.website

@@ -12,9 +12,8 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
-from tests.support import fixture_warnings, isolation, skips
+from tests.support import fixture_warnings, isolation, parallel, skips
 from tests.support.costs import Costs
-from tests.support.parallel import ParallelWorker
 from tests.support.suites import Suite, SuiteSelection
 from tools.ci import is_ci
 
@@ -36,7 +35,8 @@ settings.load_profile("ci" if is_ci() else "local")
 os.environ.setdefault("PYTEST_ADDOPTS", "-p no:langsmith_plugin")
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(parallel)
     parser.addoption(
         "--rewrite", action="store_true", help="replace golden files with the current output"
     )
@@ -74,9 +74,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(SuiteSelection(Suite(suite), config.rootpath))
     if is_ci() and sys.platform == "linux":  # only Linux can run every test
         config.pluginmanager.register(skips)
-    if worker := getattr(config, "workerinput", None):
-        number = int(worker["workerid"].removeprefix("gw"))
-        config.pluginmanager.register(ParallelWorker(number, worker["workercount"]))
+    worker = getattr(config, "workerinput", None)
     config.pluginmanager.register(Costs(worker["workercount"] if worker else 1))
     config.pluginmanager.register(fixture_warnings)
 

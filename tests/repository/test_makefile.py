@@ -1,6 +1,7 @@
-"""``make`` uses the interpreter in ``PYTHON``, whatever an earlier attempt left in .venv."""
+"""The Makefile lists its targets, and installs what each needs with the chosen interpreter."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -63,3 +64,24 @@ def test_missing_interpreter_fails_and_keeps_the_environment(checkout: Path) -> 
     with pytest.raises(subprocess.CalledProcessError):
         _make(checkout, "test", "PYTHON=no-such-python")
     assert (checkout / ".venv/.server").exists()
+
+
+def test_help_lists_every_target_by_purpose_within_100_columns() -> None:
+    text = _make(ROOT)
+    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+
+    headings = re.findall(r"^\S.*", text, re.MULTILINE)
+    assert headings == ["Try", "Develop", "Test", "Stress", "Benchmark", "Release"]
+    # `proto` is the former name of `generate`.
+    assert {*re.findall(r"^  (\S+)", text, re.MULTILINE), "proto"} == set(targets)
+    assert [line for line in text.splitlines() if len(line) > 100] == []
+
+
+@pytest.mark.parametrize(("package", "group"), [("", "test"), ("engine", "test"), ("ai", "dev")])
+def test_quick_installs_only_what_it_needs(checkout: Path, package: str, group: str) -> None:
+    (checkout / ".venv/.group-test").unlink()
+
+    commands = _make(checkout, "--dry-run", "quick", f"PACKAGE={package}")
+
+    assert re.findall(r"--group (\S+)", commands) == [group]
+    assert f"Installing the '{group}' dependency group" in commands
