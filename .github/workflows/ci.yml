@@ -16,7 +16,7 @@ concurrency:
 
 jobs:
   stage:
-    name: ${{ matrix.stage }}
+    name: ${{ matrix.stage }} ${{ matrix.tests }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     strategy:
@@ -30,7 +30,6 @@ jobs:
           - test-pythons
           - sdks
           - compose-recipe
-          - test-all
           - long-cluster
           - long-backup
           - long-simulation
@@ -38,6 +37,10 @@ jobs:
           - long-interfaces
           - long-conformance
           - long-deploy
+        include:
+          # The longest stage that every commit needs runs as two jobs.
+          - { stage: test-all, tests: "-k 'system or simulation or integrations'" }
+          - { stage: test-all, tests: "-k 'not (system or simulation or integrations)'" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -60,6 +63,8 @@ jobs:
       - name: Allow unprivileged user namespaces
         run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
+        env:
+          TESTS: ${{ matrix.tests }}
 
   macos:
     name: test (macOS)
