@@ -85,7 +85,8 @@ def test_reasons_are_documented(request: pytest.FixtureRequest) -> None:
 
 def test_documented_test_modules_exist(request: pytest.FixtureRequest) -> None:
     root = request.config.rootpath
-    text = (root / "docs" / "compatibility.md").read_text()
+    readme = Path(__file__).with_name("README.md").read_text()
+    text = readme.partition("\n## Coverage\n")[2].partition("\n## ")[0]
     named = {word.strip("`,:;)") for word in text.replace("|", " ").split() if ".py`" in word}
 
     assert len(named) > 10
