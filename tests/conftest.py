@@ -103,3 +103,14 @@ def pytest_runtest_teardown() -> None:
 def _forget_node_names() -> None:
     """Keeps the names of an in-process cluster out of later tests' messages."""
     set_node_names({})
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_survivors() -> Generator[None]:
+    """Collects a module's garbage, and hides what remains from later collections.
+
+    Otherwise, each ``gc.collect()`` in a test would take longer the later it runs.
+    """
+    yield
+    gc.collect()
+    gc.freeze()
