@@ -1,10 +1,12 @@
 """Tests for nightly.py."""
 
+import pytest
 from nightly import close_day, send_mail, shop
 
 from perdure.testing import Durable
 
 
+@pytest.mark.slow
 def test_runs_every_night_and_every_quarter_of_an_hour(durable: Durable) -> None:
     mails = list[str]()
     durable.stub(send_mail, mails.append)

@@ -9,6 +9,8 @@ from video import publish
 from perdure import TerminalError
 from perdure.testing import Durable
 
+pytestmark = pytest.mark.slow
+
 # Logs the name of its output. If the file "fail" exists, it fails once, at one segment.
 FFMPEG = """#!/bin/sh
 for target; do :; done  # the last argument

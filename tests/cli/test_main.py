@@ -204,6 +204,7 @@ def test_version_imports_little() -> None:
     assert done.stdout.splitlines()[-1] == "[]", done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_closed_pipe_is_no_error() -> None:
     program = "from perdure.cli.main import main; main(['config', '--json'])"
     process = subprocess.Popen(

@@ -82,6 +82,7 @@ def test_stub_of_a_sync_step_sends_signals_and_calls(durable):
     assert (run.result, run.tries("use_sync_client")) == ("listen 86400", 1)
 
 
+@pytest.mark.slow
 def test_gathered_stubs_call_concurrently(durable):
     durable.stub(call_nap, lambda: durable.client.call(nap, 3600))
     started = durable.now

@@ -74,6 +74,7 @@ async def gamble() -> None:
     await asyncio.sleep(1)
 
 
+@pytest.mark.slow
 def test_years_pass_at_once(durable: Durable) -> None:
     mails = durable.stub(send_mail)
     began = durable.now

@@ -66,6 +66,7 @@ def pay(run) -> None:
     run.signal("paid", 2)
 
 
+@pytest.mark.slow
 def test_meanwhile_is_called_in_each_run_of_a_loop(durable: Durable) -> None:
     assert {run.result for run in durable.crashes(collect, 0, 3, meanwhile=pay)} == {6}
 

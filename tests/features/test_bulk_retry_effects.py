@@ -212,6 +212,7 @@ def codes(notes):
     return {note.code for note in notes}
 
 
+@pytest.mark.slow
 def test_object_keeps_its_order_across_batches_and_retries(durable):
     names = [str(number) for number in range(30)]
     broken.update(names)

@@ -47,6 +47,7 @@ def _heaps(how: str) -> int:
     return int(done.stdout)
 
 
+@pytest.mark.slow
 def test_threads_share_a_heap() -> None:
     assert _heaps("apart") > 0
     assert _heaps("shared") == 0
@@ -66,6 +67,7 @@ print(used, kept, _anonymous_bytes())
 """
 
 
+@pytest.mark.slow
 def test_freed_buffers_are_kept_until_the_heap_is_trimmed() -> None:
     done = subprocess.run(
         [sys.executable, "-c", _BUFFERS], capture_output=True, text=True, check=True
@@ -99,6 +101,7 @@ run(1, main)
 """
 
 
+@pytest.mark.slow
 def test_old_reference_cycles_are_released_every_minute(pytestconfig: pytest.Config) -> None:
     output = subprocess.check_output([sys.executable, "-c", _CYCLES], cwd=pytestconfig.rootpath)
     first, second = map(int, output.split())

@@ -36,6 +36,7 @@ def test_enums_lose_nothing_but_the_detour() -> None:
         Mixed.MISSING  # noqa: B018
 
 
+@pytest.mark.slow
 def test_open_file_limit_is_raised_to_hard_limit() -> None:
     command = [sys.executable, "-c", _PROGRAM]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

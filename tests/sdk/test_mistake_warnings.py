@@ -91,6 +91,7 @@ def run_pytest(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_warning_fails_no_test_if_warnings_are_errors(run_pytest):
     output = run_pytest("-W", "error")
     assert "test_shop.py:9 in remind is still running" in output

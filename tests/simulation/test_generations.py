@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+import pytest
 from tests.simulation.harness.environment.object_store import (
     BucketFaults,
     SimBucket,
@@ -97,6 +98,7 @@ def erase(store: SimObjectStore, reliable: SimObjectStore, owner: SnapshotOwner)
     assert not [key for key in store.bucket.objects if key.startswith(("p/", "sets/"))]
 
 
+@pytest.mark.slow
 def test_one_cluster_owns_the_destination() -> None:
     for seed in chosen():
         with repeatable(seed):

@@ -74,11 +74,13 @@ def _take_sets(afflict: Callable[[SnapshotBarrier], None]) -> list[tuple[bool, b
     return outcomes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("afflict", [_lose_store, _lack_space, _respond_slowly])
 def test_sick_leader_is_replaced_after_three_failed_sets(afflict) -> None:
     assert _take_sets(afflict) == [(True, True)] * 3 + [(False, False)]
 
 
+@pytest.mark.slow
 def test_leader_that_needs_the_longer_pause_is_not_replaced() -> None:
     assert _take_sets(partial(_respond_slowly, seconds=1.5)) == [(True, False)] * 4
 

@@ -96,6 +96,7 @@ def test_idle_leaders_refill_an_emptied_destination() -> None:
     _play(body)
 
 
+@pytest.mark.slow
 def test_snapshot_fails_if_a_partition_stays_unavailable() -> None:
     async def body(world: QuietCluster, leader: ClusterLife, other: ClusterLife) -> None:
         async def create() -> None:

@@ -22,6 +22,7 @@ def _make_file(folder: Path, row_count: int) -> Path:
     return folder / "data.mdb"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row_count", [0, 4000, 4001])
 def test_intact_file_passes_and_is_unchanged(tmp_path: Path, row_count: int) -> None:
     file = _make_file(tmp_path, row_count)
@@ -33,11 +34,13 @@ def test_intact_file_passes_and_is_unchanged(tmp_path: Path, row_count: int) -> 
     assert file.read_bytes() == content
 
 
+@pytest.mark.slow
 def test_failed_assertion_is_damage(tmp_path: Path) -> None:
     damage_branch_pages(_make_file(tmp_path, 4000))
     assert "SIGABRT" in str(asyncio.run(find_damage(tmp_path)))
 
 
+@pytest.mark.slow
 def test_error_in_a_page_is_damage(tmp_path: Path) -> None:
     file = _make_file(tmp_path, 4000)
     with file.open("r+b") as opened:

@@ -26,6 +26,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
     node.stop()
 
 
+@pytest.mark.slow
 def test_requests_with_and_without_the_path_are_the_same(node: RunningNode) -> None:
     def get(path: str) -> HttpResponse:
         return node.admin("GET", path, headers=HTML)

@@ -129,7 +129,7 @@ async def _sync_for(harness: LogServerHarness, number: int, sync_ms: float) -> N
     await harness.sync()
 
 
-@pytest.mark.parametrize("sync_ms", [0.25, 600.0])
+@pytest.mark.parametrize("sync_ms", [0.25, pytest.param(600.0, marks=pytest.mark.slow)])
 def test_reported_sync_time_is_measured(sync_ms: float) -> None:
     async def body(harness: LogServerHarness) -> None:
         for number in range(12):

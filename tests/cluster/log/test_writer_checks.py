@@ -42,6 +42,7 @@ async def _lead(process: NodeProcess) -> None:
     await asyncio.sleep(REPLICATION_ROUND_MS / 1000)
 
 
+@pytest.mark.slow
 def test_reads_share_questions() -> None:
     async def body(world: SimulatedNodes) -> None:
         one = world.nodes[0].running

@@ -65,7 +65,7 @@ def log_event_lines() -> Iterator[str]:
         ("python_api.txt", python_api_lines),
         ("help.txt", help_lines),
         ("metrics.txt", metric_lines),
-        ("log_events.txt", log_event_lines),
+        pytest.param("log_events.txt", log_event_lines, marks=pytest.mark.slow),
     ],
 )
 def test_contract_is_unchanged(name, render, pytestconfig: pytest.Config) -> None:

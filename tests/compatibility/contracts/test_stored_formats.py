@@ -60,6 +60,7 @@ def test_released_blocks_are_readable(released: Path, layout: str) -> None:
     assert list(read_rows(released / layout, b"")) == ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["packed", "migrating"])
 def test_blocks_are_written_in_the_released_format(current: Path, layout: str) -> None:
     """Decodes the file without perdure. The size and compression level of blocks may change."""
@@ -104,6 +105,7 @@ def test_documents_keep_their_released_names_and_fields(released: Path, current:
     _assert_extends(_documents(current), _documents(released))
 
 
+@pytest.mark.slow
 def test_claim_of_a_chain_keeps_its_released_name_and_fields(tmp_path: Path) -> None:
     extract(_UPGRADE_DATA / "0.9.0.tar.xz", tmp_path, "chain")
     released = (tmp_path / "chain" / CLAIM_KEY).read_bytes()
@@ -114,6 +116,7 @@ def test_claim_of_a_chain_keeps_its_released_name_and_fields(tmp_path: Path) -> 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "part"),
     [

@@ -49,6 +49,7 @@ def assert_conflict(node):
     assert "new snapshots.destination" in str(problem)
 
 
+@pytest.mark.slow
 def test_replaced_node_starts_only_if_overruled_or_in_doubt(tmp_path):
     with running(tmp_path) as node:
         work(node)
@@ -78,6 +79,7 @@ def test_node_that_has_worked_since_a_restore_keeps_serving(tmp_path):
             assert_conflict(node)
 
 
+@pytest.mark.slow
 def test_older_copy_leaves_the_destination_untouched(tmp_path):
     def contents():
         return {p: p.read_bytes() for p in (tmp_path / "bucket").rglob("*") if p.is_file()}

@@ -30,6 +30,7 @@ class Job:
         change(self)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "path"),
     [
@@ -51,6 +52,7 @@ def test_change_is_reported_once(change, path, caplog):
     assert f"test_lost_changes.py:{work.__code__.co_firstlineno + 1}" in message
 
 
+@pytest.mark.slow
 def test_failing_step_of_a_synchronous_handler_is_reported(caplog):
     @sync.step
     def fill(jobs) -> None:

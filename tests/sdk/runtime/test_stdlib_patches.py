@@ -36,6 +36,7 @@ print_changes()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("log_lines", "extra"), [("0", "filter"), ("5", "callHandlers filter emit")]
 )
