@@ -12,8 +12,10 @@ from contextlib import closing
 from pathlib import Path
 from statistics import median
 
+from tests.support.ports import free_port
+
 from bench.loadgen import Generator, Load
-from bench.processes import ROOT, BenchFailed, Process, free_port
+from bench.processes import ROOT, BenchFailed, Process
 from bench.systems.restate_sdk import node_command
 
 CLIENTS = (50, 500)

@@ -27,8 +27,10 @@ from cProfile import Profile
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.ports import free_port
+
 from bench.loadgen import Generator, Load
-from bench.processes import ROOT, BenchFailed, Process, free_port
+from bench.processes import ROOT, BenchFailed, Process
 from bench.systems.clusters import Node, PerdureCluster
 from bench.systems.restate_sdk import Perdure, PerdureEmbedded, PerdurePlain, service_command
 from bench.workers import PerdureWorkers

@@ -1,4 +1,4 @@
-"""Child processes of a benchmark: start, readiness, CPU and memory, end."""
+"""Measures a benchmark's child processes: their time to become ready, CPU time and memory."""
 
 import contextlib
 import os
@@ -9,6 +9,8 @@ import time
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+
+from tests.support.child_process import ChildProcess
 
 ROOT = Path(__file__).parent.parent
 CACHE = Path(os.environ.get("BENCH_CACHE") or ROOT / "bench" / ".cache")
@@ -26,37 +28,17 @@ class SystemUnavailable(Exception):
     """A system can't run on this machine. The reason appears in the report."""
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
 class Process:
     """A child process with all its descendants."""
 
-    def __init__(
-        self,
-        command: Sequence[str],
-        env: Mapping[str, str],
-        log: Path,
-        user: str = "",
-    ) -> None:
+    def __init__(self, command: Sequence[str], env: Mapping[str, str], log: Path) -> None:
         self.log = log
         self.started_at = time.perf_counter()
-        with log.open("ab") as output:
-            self._child = subprocess.Popen(
-                command,
-                env={**os.environ, **env},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                cwd=ROOT if not user else "/",
-                start_new_session=True,
-                user=user or None,
-                group=user or None,
-                extra_groups=[] if user else None,
-            )
+        # Unlike a test's children, it inherits all settings, such as the soak test's API key.
+        launcher = ChildProcess(command, {**os.environ, **env}, log, ROOT)
+        launcher.start()
+        assert launcher.process is not None
+        self._child = launcher.process
         self.pid = self._child.pid
 
     def wait_healthy(self, url: str, port: int) -> float:
@@ -152,9 +134,9 @@ class Process:
                 continue
         self._child.wait()
 
-    def stop(self, with_signal: int = signal.SIGTERM, timeout_s: float = _STOP_SECONDS) -> None:
+    def stop(self, timeout_s: float = _STOP_SECONDS) -> None:
         if self._child.poll() is None:
-            self._child.send_signal(with_signal)
+            self._child.terminate()
             try:
                 self._child.wait(timeout_s)
             except subprocess.TimeoutExpired:

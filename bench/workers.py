@@ -14,7 +14,6 @@ import argparse
 import json
 import os
 import random
-import socket
 import sys
 import tempfile
 import time
@@ -23,8 +22,10 @@ from collections import defaultdict
 from pathlib import Path
 from statistics import median
 
+from tests.support.ports import free_ports
+
 from bench.loadgen import Generator, Load
-from bench.processes import ROOT, BenchFailed, SystemUnavailable
+from bench.processes import ROOT, BenchFailed
 from bench.systems.restate_sdk import Perdure, node_command
 from perdure.core.limits import PORTS_PER_ENGINE_PROCESS
 
@@ -43,7 +44,7 @@ class PerdureWorkers(Perdure):
     workers = 1
 
     def command(self) -> tuple[list[str], dict[str, str]]:
-        base = _free_ports(PORTS_PER_ENGINE_PROCESS * self.workers)
+        base = free_ports(PORTS_PER_ENGINE_PROCESS * self.workers)
         ports = (self.port, self.admin_port, base)
         arguments = node_command(
             ["up", "--workers", str(self.workers)], self.folder / "data", ports
@@ -164,23 +165,6 @@ def main() -> int:
     results.mkdir(exist_ok=True)
     (results / "workers.json").write_text(json.dumps(figures, indent=1) + "\n")
     return 0
-
-
-def _free_ports(count: int) -> int:
-    """Returns the first of ``count`` consecutive free ports."""
-    for _ in range(1_000):
-        base = random.randrange(20_000, 32_000 - count)
-        probes = [socket.socket() for _ in range(count)]
-        try:
-            for offset, probe in enumerate(probes):
-                probe.bind(("127.0.0.1", base + offset))
-            return base
-        except OSError:
-            continue
-        finally:
-            for probe in probes:
-                probe.close()
-    raise SystemUnavailable(f"no {count} consecutive ports are free")
 
 
 if __name__ == "__main__":

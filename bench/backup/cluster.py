@@ -3,8 +3,10 @@
 import json
 import time
 
+from tests.support.ports import free_port
+
 from bench.backup.node import Node, Run
-from bench.processes import BenchFailed, Process, free_port
+from bench.processes import BenchFailed, Process
 from bench.systems.clusters import free_pair
 from bench.systems.restate_sdk import node_command
 

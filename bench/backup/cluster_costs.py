@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from statistics import median, quantiles
 
 import psycopg
+from tests.support.ports import free_port
 
 from bench.backup.cluster import Cluster
 from bench.backup.node import Row, Run
 from bench.loadgen import Outcome
 from bench.paired_turns import summarize
-from bench.processes import BenchFailed, free_port
+from bench.processes import BenchFailed
 from bench.rounds import say
 from bench.systems import postgres
 

@@ -12,9 +12,11 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from tests.support.ports import free_port
+
 from bench.footprint import read_footprint
 from bench.loadgen import Load
-from bench.processes import ROOT, BenchFailed, Process, free_port
+from bench.processes import ROOT, BenchFailed, Process
 from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, cpu_each, median_pair
 from bench.shapes.node import Node
 

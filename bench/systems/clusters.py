@@ -16,7 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
-from bench.processes import READY_SECONDS, BenchFailed, Process, free_port
+from tests.support.ports import free_port
+
+from bench.processes import READY_SECONDS, BenchFailed, Process
 from bench.systems.restate_sdk import reference_binary, start_service
 
 NODES = 3

@@ -3,7 +3,9 @@
 from pathlib import Path
 from typing import ClassVar
 
-from bench.processes import Process, free_port
+from tests.support.ports import free_port
+
+from bench.processes import Process
 from bench.systems import peers, postgres
 from bench.systems.base import ALL_WORKLOADS, System
 

@@ -29,7 +29,9 @@ def launch(system: System, port: int) -> str:
     if not data.exists():
         _initialize(data, user)
     command = [find("postgres"), "-D", str(data), "-p", str(port), "-h", "127.0.0.1", "-k", ""]
-    server = Process(command, {}, system.folder / "postgres.log", user)
+    if user:
+        command = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", *command]
+    server = Process(command, {}, system.folder / "postgres.log")
     system.measured.append(server)
     server.wait_listening(port)
     _wait_recovered(port)

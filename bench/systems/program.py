@@ -4,7 +4,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.processes import Process, free_port
+from tests.support.ports import free_port
+
+from bench.processes import Process
 from bench.systems.clusters import free_pair
 from bench.systems.restate_sdk import Perdure, Reference, node_command
 

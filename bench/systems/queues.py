@@ -8,7 +8,9 @@ from abc import abstractmethod
 from pathlib import Path
 from typing import ClassVar, NamedTuple
 
-from bench.processes import READY_SECONDS, ROOT, BenchFailed, Process, free_port
+from tests.support.ports import free_port
+
+from bench.processes import READY_SECONDS, ROOT, BenchFailed, Process
 from bench.systems import peers, postgres
 from bench.systems.base import System
 from bench.systems.restate_sdk import node_command, write_bytecode

@@ -12,6 +12,8 @@ import urllib.request
 from abc import abstractmethod
 from pathlib import Path
 
+from tests.support.ports import free_port
+
 from bench.processes import (
     CACHE,
     READY_SECONDS,
@@ -19,7 +21,6 @@ from bench.processes import (
     BenchFailed,
     Process,
     SystemUnavailable,
-    free_port,
 )
 from bench.systems.base import System
 

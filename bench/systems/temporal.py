@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
-from bench.processes import Process, free_port
+from tests.support.ports import free_port
+
+from bench.processes import Process
 from bench.systems import peers
 from bench.systems.base import System
 

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from bench import loadgen
 from bench.client_load import Calls, drive
-from bench.processes import Process, free_port
+from bench.processes import Process
 from bench.systems.queues import PerdureQueue
 from bench.systems.restate_sdk import PerdureUp
+from tests.support.ports import free_port
 
 from perdure import SyncClient
 
