@@ -43,8 +43,9 @@ class _Up(PerdureUp):
         super().__init__(folder)
         self.environment = import_from(checkout)
 
-    def command(self) -> list[str]:
-        return [*super().command(), "--processes", "1"]
+    def command(self) -> tuple[list[str], dict[str, str]]:
+        command, env = super().command()
+        return [*command, "--processes", "1"], env
 
 
 class _Server(PerdurePlain):
@@ -55,7 +56,8 @@ class _Server(PerdurePlain):
         self._checkout = checkout
 
     def command(self) -> tuple[list[str], dict[str, str]]:
-        return super().command()[0], import_from(self._checkout)
+        command, env = super().command()
+        return command, env | import_from(self._checkout)
 
 
 def main() -> None:

@@ -12,11 +12,9 @@ from contextlib import closing
 from pathlib import Path
 from statistics import median
 
-from tests.support.ports import free_port
-
 from bench.loadgen import Generator, Load
-from bench.processes import ROOT, BenchFailed, Process
-from bench.systems.restate_sdk import node_command
+from bench.processes import ROOT, BenchFailed
+from bench.systems.program import Program
 
 CLIENTS = (50, 500)
 _PROGRAM = ROOT / "bench" / "apps" / "collections_app.py"
@@ -29,13 +27,12 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--calls", type=int, default=4000, help="per round and number of clients")
     options = parser.parse_args()
-    port = free_port()
     with tempfile.TemporaryDirectory(prefix="bench-garbage-") as name:
-        verb, folder = ["up", str(_PROGRAM), "--processes", "1"], Path(name)
-        command = node_command(verb, folder / "data", (port, free_port(), free_port()))
-        server = Process(command, {}, folder / "perdure.log")
+        server = Program(Path(name), _PROGRAM)
+        port = server.port
         try:
-            server.wait_healthy(f"http://127.0.0.1:{port}/ready", port)
+            server.launch()
+            server.prepare()
             with closing(Generator()) as generator:
                 for clients in CLIENTS:
                     measure(generator, port, clients, _WARM_UP_CALLS)
@@ -43,7 +40,7 @@ def main() -> None:
                     rows = [measure(generator, port, clients, options.calls) for _ in rounds]
                     _report(clients, rows)
         finally:
-            server.stop()
+            server.shut_down()
 
 
 def measure(generator: Generator, port: int, clients: int, calls: int) -> tuple[float, float]:

@@ -119,8 +119,9 @@ class _CountedSdk(PerdurePlain):
 class _CountedEmbedded(PerdureEmbedded):
     """A process with both that counts."""
 
-    def command(self) -> list[str]:
-        return counting(super().command(), self.folder)
+    def command(self) -> tuple[list[str], dict[str, str]]:
+        arguments, env = super().command()
+        return counting(arguments, self.folder), env
 
     def open(self) -> list[CountedProcess]:
         self.launch()

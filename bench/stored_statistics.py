@@ -18,8 +18,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from statistics import median
 
+from tests.support.server_process import ServerProcess
+
 from bench.processes import Process
-from bench.systems.program import Program
 from bench.tables import commit, open_store
 from perdure.core.limits import STATISTICS_DAYS
 from perdure.engine.tables.daily_totals import (
@@ -62,12 +63,13 @@ def main() -> None:
 @contextmanager
 def _running_node(folder: Path) -> Iterator[tuple[int, Process]]:
     """Runs a node without a worker, and yields its admin port and process."""
-    node = Program(folder, None)
+    server = ServerProcess(folder)
+    node = Process(server.command, server.environment, server.log_path)
     try:
-        node.launch()
-        yield node.admin_port, node.measured[0]
+        node.wait_healthy(f"{server.admin_url}/health", server.admin_port)
+        yield server.admin_port, node
     finally:
-        node.shut_down()
+        node.stop()
 
 
 def _fill(folder: Path, handler_count: int, calls: int) -> None:

@@ -46,10 +46,8 @@ class PerdureWorkers(Perdure):
     def command(self) -> tuple[list[str], dict[str, str]]:
         base = free_ports(PORTS_PER_ENGINE_PROCESS * self.workers)
         ports = (self.port, self.admin_port, base)
-        arguments = node_command(
-            ["up", "--workers", str(self.workers)], self.folder / "data", ports
-        )
-        return [*arguments, "--set", f"cluster.bind-address=127.0.0.1:{base + 1}"], {}
+        arguments, env = node_command(["up", "--workers", str(self.workers)], self.folder, ports)
+        return [*arguments, "--set", f"cluster.bind-address=127.0.0.1:{base + 1}"], env
 
     def wait_registered(self) -> None:
         """Waits until every worker has loaded the service's registration."""

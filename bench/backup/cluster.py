@@ -63,5 +63,7 @@ class Cluster(Node):
             "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
         }
         data = self.folder / "data" / name
-        command = node_command(["server", *self._arguments()], data, self._ports[name])
-        return Process(command, self.environment | environment, self.folder / f"{name}.log")
+        command, addresses = node_command(["server", *self._arguments()], data, self._ports[name])
+        return Process(
+            command, self.environment | addresses | environment, self.folder / f"{name}.log"
+        )

@@ -25,9 +25,8 @@ class Program(Perdure):
 
     def command(self) -> tuple[list[str], dict[str, str]]:
         ports = (self.port, self.admin_port, self.node_port)
-        return node_command(
-            ["up", *self._arguments()], self.folder / "data", ports
-        ), self.environment
+        command, env = node_command(["up", *self._arguments()], self.folder, ports)
+        return command, env | self.environment
 
     def _arguments(self) -> list[str]:
         program = [str(self.program), *self.worker_options] if self.program else []
@@ -81,8 +80,12 @@ class ProgramInCluster(Program):
             "PERDURE_CLUSTER__BIND_ADDRESS": self._addresses[name],
             "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
         }
-        command = node_command(["server", *self._arguments()], self.folder / name, ports)
-        return Process(command, self.environment | env, self.folder / f"{name}.log")
+        command, addresses = node_command(
+            ["server", *self._arguments()],
+            self.folder if name == "data" else self.folder / name,
+            ports,
+        )
+        return Process(command, self.environment | addresses | env, self.folder / f"{name}.log")
 
     def _kill_peers(self) -> None:
         while self._peers:

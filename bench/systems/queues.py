@@ -132,8 +132,8 @@ class PerdureQueue(TaskQueue):
     def _restart(self, *program: str) -> Process:
         self.shut_down()
         ports = (self.port, free_port(), free_port())
-        command = node_command(["up", *program], self.folder / "data", ports)
-        self.measured.append(Process(command, self._environment, self.folder / "perdure.log"))
+        command, env = node_command(["up", *program], self.folder, ports)
+        self.measured.append(Process(command, env | self._environment, self.folder / "perdure.log"))
         return self.measured[0]
 
 

@@ -13,6 +13,7 @@ from abc import abstractmethod
 from pathlib import Path
 
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
 
 from bench.processes import (
     CACHE,
@@ -101,7 +102,7 @@ class Perdure(SdkServer):
 
     def command(self) -> tuple[list[str], dict[str, str]]:
         ports = (self.port, self.admin_port, self.node_port)
-        return node_command(["server"], self.folder / "data", ports), {}
+        return node_command(["server"], self.folder, ports)
 
 
 class Reference(SdkServer):
@@ -154,16 +155,17 @@ class PerdureUp(System):
     def spawn(self) -> Process:
         """Starts the server without waiting for it."""
         self.port = free_port()
-        process = Process(self.command(), self.environment, self.folder / f"{self.name}.log")
+        command, env = self.command()
+        process = Process(command, env | self.environment, self.folder / f"{self.name}.log")
         self.measured.append(process)
         return process
 
     def launch(self) -> None:
         self.spawn().wait_healthy(f"http://127.0.0.1:{self.port}/restate/health", self.port)
 
-    def command(self) -> list[str]:
+    def command(self) -> tuple[list[str], dict[str, str]]:
         ports = (self.port, free_port(), free_port())
-        return node_command(["up", str(PLAIN_SERVICE)], self.folder / "data", ports)
+        return node_command(["up", str(PLAIN_SERVICE)], self.folder, ports)
 
     def prepare(self) -> None:
         """Waits until the workers have connected, which is soon after the port opens."""
@@ -176,9 +178,9 @@ class PerdureEmbedded(PerdureUp):
     name = "perdure-embedded"
     workloads = frozenset({"latency", "throughput"})
 
-    def command(self) -> list[str]:
+    def command(self) -> tuple[list[str], dict[str, str]]:
         command = [sys.executable, "-m", "bench.apps.embedded_app", str(self.port)]
-        return [*command, str(self.folder / "data")]
+        return [*command, str(self.folder / "data")], {}
 
 
 class ReferenceTs(Reference):
@@ -187,13 +189,18 @@ class ReferenceTs(Reference):
     language = "typescript"
 
 
-def node_command(verb: list[str], data: Path, ports: tuple[int, int, int]) -> list[str]:
-    """Returns the command that starts perdure with the ports of ingress, admin API and node."""
-    command = [sys.executable, "-m", "perdure", *verb, "--log-level", "error"]
-    command += ["--base-dir", str(data)]
-    for name, port in zip(("ingress", "admin", "bind"), ports, strict=True):
-        command += [f"--{name}-address", f"127.0.0.1:{port}"]
-    return command
+def node_command(
+    words: list[str], folder: Path, ports: tuple[int, int, int]
+) -> tuple[list[str], dict[str, str]]:
+    """Returns the command and the environment of a single node with its data in ``folder/data``.
+
+    Args:
+        words: The verb and its arguments.
+        ports: Those of the ingress, the admin API and the node itself.
+    """
+    verb, *flags = *words, "--log-level", "error"
+    server = ServerProcess(folder, verb=verb, flags=flags, node_name="node-1", ports=ports)
+    return list(server.command), server.environment
 
 
 def write_bytecode(checkout: Path) -> None:
