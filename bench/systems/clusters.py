@@ -7,15 +7,15 @@ logs aren't trimmed during a measurement.
 
 import json
 import socket
-import sys
 import time
 import urllib.request
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
+from tests.support.cluster import Cluster, ClusterNode
 from tests.support.ports import free_port
 
 from bench.processes import READY_SECONDS, BenchFailed, Process
@@ -35,17 +35,12 @@ _POLL_SECONDS = 0.05
 class Node:
     """One process of a cluster. It keeps its ports and its directory across restarts."""
 
-    def __init__(self, name: str, folder: Path) -> None:
-        self.name = name
-        self.folder = folder
-        # perdure uses the port after it for its metadata.
-        self.fabric_port = free_pair()
-        self.port, self.admin_port, self.node_port = free_port(), free_port(), free_port()
+    def __init__(self, server: ClusterNode) -> None:
+        self.server = server
+        self.name, self.fabric = server.node_name, server.address
+        self.fabric_port = int(self.fabric.rpartition(":")[2])
+        self.port, self.admin_port = server.ingress_port, server.admin_port
         self.process: Process | None = None
-
-    @property
-    def fabric(self) -> str:
-        return f"127.0.0.1:{self.fabric_port}"
 
     def kill(self) -> None:
         """Kills the process and all its children with SIGKILL."""
@@ -63,7 +58,12 @@ class SdkCluster(ABC):
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self.language = language
-        self.nodes = [Node(f"node-{number}", folder) for number in range(1, NODES + 1)]
+        copies = {
+            "PERDURE_CLUSTER__REPLICATION": str(REPLICATION),
+            "PERDURE_CLUSTER__PARTITION_REPLICAS": str(REPLICATION),
+        }
+        # Restate's server uses only the nodes' names, ports and folders.
+        self.nodes = [Node(server) for server in configure_nodes(folder, copies)]
         self._service: Process | None = None
 
     @property
@@ -161,27 +161,10 @@ class PerdureCluster(SdkCluster):
     name = "perdure"
 
     def command(self, node: Node) -> tuple[list[str], dict[str, str]]:
-        members = ", ".join(f"{each.name}={each.fabric}" for each in self.nodes)
-        # As on several machines: the connections between nodes are encrypted.
-        secret = self.folder / "secret"
-        secret.write_text("a secret of benchmarks alone")
-        env = {
-            "PERDURE_CLUSTER__SECRET_FILE": str(secret),
-            "PERDURE_NODE_NAME": node.name,
-            "PERDURE_CLUSTER__MEMBERS": members,
-            "PERDURE_CLUSTER__BIND_ADDRESS": node.fabric,
-            "PERDURE_CLUSTER__REPLICATION": str(REPLICATION),
-            "PERDURE_CLUSTER__PARTITION_REPLICAS": str(REPLICATION),
-            "PERDURE_INGRESS__BIND_ADDRESS": f"127.0.0.1:{node.port}",
-            "PERDURE_ADMIN__BIND_ADDRESS": f"127.0.0.1:{node.admin_port}",
-            "PERDURE_BIND_ADDRESS": f"127.0.0.1:{node.node_port}",
-            "PERDURE_WORKER__PARTITION_COUNT": str(PARTITIONS),
-        }
-        data = str(self.folder / node.name)
-        return [sys.executable, "-m", "perdure", "server", "--base-dir", data], env
+        return list(node.server.command), node.server.environment
 
     def count_led(self, node: Node) -> int:
-        lines = _metrics(node.node_port, "perdure_partition_is_leading{")
+        lines = _metrics(node.server.own_port, "perdure_partition_is_leading{")
         return sum(line.endswith(" 1.0") for line in lines)
 
     def transfer_leadership(self, partition: int) -> bool:
@@ -214,7 +197,7 @@ class ReferenceCluster(SdkCluster):
             "RESTATE_INGRESS__BIND_ADDRESS": f"127.0.0.1:{node.port}",
             "RESTATE_ADMIN__BIND_ADDRESS": f"127.0.0.1:{node.admin_port}",
         }
-        return [str(reference_binary()), "--base-dir", str(self.folder / node.name)], env
+        return [str(reference_binary()), "--base-dir", str(node.server.base_dir)], env
 
     def count_led(self, node: Node) -> int:
         lines = _metrics(node.fabric_port, "restate_num_active_partition_leaders{")
@@ -224,6 +207,19 @@ class ReferenceCluster(SdkCluster):
 CLUSTERS: dict[str, type[SdkCluster]] = {
     kind.name: kind for kind in (PerdureCluster, ReferenceCluster)
 }
+
+
+def configure_nodes(folder: Path, settings: Mapping[str, str]) -> list[ClusterNode]:
+    """Returns the commands and ports of three nodes, with their data under ``folder/data``."""
+    # As on several machines, the connections between nodes are encrypted.
+    secret = folder / "secret"
+    secret.write_text("a secret of benchmarks alone")
+    settings = {
+        "PERDURE_CLUSTER__SECRET_FILE": str(secret),
+        "PERDURE_LOG_FORMAT": "pretty",  # the default, which the tests' clusters change
+        **settings,
+    }
+    return Cluster(folder / "data", settings, node_count=NODES, partition_count=PARTITIONS).nodes
 
 
 def _responds(node: Node) -> bool:
