@@ -46,7 +46,7 @@ class Node:
         return self.usage()
 
     def disk_mb(self, pattern: str = "*") -> float:
-        return disk_mb(self.system.folder / "data", pattern)
+        return disk_mb(self.system.data, pattern)
 
     def call(self, path: str, argument: object = None, timeout_s: float = _STALL_SECONDS) -> Any:
         return _fetch(f"http://127.0.0.1:{self.system.port}{path}", "POST", argument, timeout_s)

@@ -4,10 +4,11 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.support.cluster import ClusterNode
 from tests.support.ports import free_port
 
 from bench.processes import Process
-from bench.systems.clusters import free_pair
+from bench.systems.clusters import configure_nodes
 from bench.systems.restate_sdk import Perdure, Reference, node_command
 
 
@@ -36,6 +37,17 @@ class Program(Perdure):
         self.measured.append(Process(*self.command(), self.folder / f"{self.name}.log"))
         return self.measured[-1]
 
+    def spawn_node(self, node: ClusterNode) -> Process:
+        """Starts a cluster's node with this program and its settings."""
+        command = [*node.command, *self._arguments(), "--log-level", "error"]
+        env = self.environment | node.environment | {"PERDURE_ADMIN__ACCESS": "open"}
+        return Process(command, env, self.folder / f"{node.name}.log")
+
+    def talk_to(self, node: ClusterNode) -> None:
+        """Directs requests to a cluster's node."""
+        self.port, self.admin_port = node.ingress_port, node.admin_port
+        self.node_port = node.own_port
+
     def prepare(self) -> None:
         """Waits until the worker has connected."""
         self.measured[0].wait_healthy(f"http://127.0.0.1:{self.port}/ready", self.port)
@@ -49,15 +61,15 @@ class ProgramInCluster(Program):
         self, folder: Path, program: Path | str | None, settings: Sequence[str] = ()
     ) -> None:
         super().__init__(folder, program, settings)
-        self._addresses = {name: f"127.0.0.1:{free_pair()}" for name in ("data", "peer1", "peer2")}
+        self._nodes = configure_nodes(folder, {})
         self._peers: list[Process] = []
-        (folder / "secret").write_text("a secret of benchmarks alone")
+        self.talk_to(self._nodes[0])
+        self.data = self._nodes[0].base_dir
 
     def spawn(self) -> Process:
-        own, *peers = self._addresses
-        for name in peers:
-            self._peers.append(self._start(name, (free_port(), free_port(), free_port())))
-        self.measured.append(self._start(own, (self.port, self.admin_port, self.node_port)))
+        own, *peers = self._nodes
+        self._peers += map(self.spawn_node, peers)
+        self.measured.append(self.spawn_node(own))
         return self.measured[-1]
 
     def shut_down(self) -> None:
@@ -71,21 +83,6 @@ class ProgramInCluster(Program):
     def stop(self) -> None:
         self._kill_peers()
         super().stop()
-
-    def _start(self, name: str, ports: tuple[int, int, int]) -> Process:
-        env = {
-            "PERDURE_NODE_NAME": name,
-            "PERDURE_ADMIN__ACCESS": "open",
-            "PERDURE_CLUSTER__MEMBERS": ", ".join(map("=".join, self._addresses.items())),
-            "PERDURE_CLUSTER__BIND_ADDRESS": self._addresses[name],
-            "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
-        }
-        command, addresses = node_command(
-            ["server", *self._arguments()],
-            self.folder if name == "data" else self.folder / name,
-            ports,
-        )
-        return Process(command, self.environment | addresses | env, self.folder / f"{name}.log")
 
     def _kill_peers(self) -> None:
         while self._peers:

@@ -37,6 +37,7 @@ class SdkServer(System):
         super().__init__(folder)
         self.port, self.admin_port, self.node_port = free_port(), free_port(), free_port()
         self.service_port = 0
+        self.data = folder / "data"
 
     @classmethod
     def install(cls) -> None:
@@ -121,7 +122,7 @@ class Reference(SdkServer):
             "RESTATE_BIND_ADDRESS": f"127.0.0.1:{self.node_port}",
             "RUST_LOG": "error",
         }
-        return [str(reference_binary()), "--base-dir", str(self.folder / "data")], env
+        return [str(reference_binary()), "--base-dir", str(self.data)], env
 
 
 class PerdureTs(Perdure):
