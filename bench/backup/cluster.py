@@ -3,14 +3,9 @@
 import json
 import time
 
-from tests.support.ports import free_port
-
 from bench.backup.node import Node, Run
 from bench.processes import BenchFailed, Process
-from bench.systems.clusters import free_pair
-from bench.systems.restate_sdk import node_command
-
-_NAMES = ("ash", "birch", "cedar")
+from bench.systems.clusters import configure_nodes
 
 
 class Cluster(Node):
@@ -18,20 +13,18 @@ class Cluster(Node):
 
     def __init__(self, run: Run, *options: str) -> None:
         super().__init__(run, *options)
-        self._addresses = {name: f"127.0.0.1:{free_pair()}" for name in _NAMES}
-        self._ports = {name: (free_port(), free_port(), free_port()) for name in _NAMES}
+        self._nodes = {node.name: node for node in configure_nodes(self.folder, {})}
         self._running: dict[str, Process] = {}
-        (self.folder / "secret").write_text("a secret of benchmarks alone")
 
     def start(self) -> None:
-        self._running = {name: self._spawn(name) for name in _NAMES}
+        self._running = {name: self.spawn_node(node) for name, node in self._nodes.items()}
         self.measured = list(self._running.values())
         for name, process in self._running.items():
-            self._talk_to(name)
+            self.talk_to(self._nodes[name])
             process.wait_healthy(f"http://127.0.0.1:{self.port}/ready", self.port)
         self.wait_first_result()
         controller = self._find_controller()
-        self._talk_to(next(name for name in _NAMES if name != controller))
+        self.talk_to(next(node for name, node in self._nodes.items() if name != controller))
 
     def kill_controller(self) -> None:
         process = self._running.pop(self._find_controller())
@@ -50,20 +43,3 @@ class Cluster(Node):
     def _find_controller(self) -> str:
         nodes = json.loads(self.administer("GET", "/perdure/nodes"))["nodes"]
         return str(min(nodes, key=lambda each: each["id"])["name"])
-
-    def _talk_to(self, name: str) -> None:
-        self.port, self.admin_port, self.node_port = self._ports[name]
-
-    def _spawn(self, name: str) -> Process:
-        environment = {
-            "PERDURE_NODE_NAME": name,
-            "PERDURE_ADMIN__ACCESS": "open",
-            "PERDURE_CLUSTER__MEMBERS": ", ".join(map("=".join, self._addresses.items())),
-            "PERDURE_CLUSTER__BIND_ADDRESS": self._addresses[name],
-            "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
-        }
-        data = self.folder / "data" / name
-        command, addresses = node_command(["server", *self._arguments()], data, self._ports[name])
-        return Process(
-            command, self.environment | addresses | environment, self.folder / f"{name}.log"
-        )

@@ -6,7 +6,6 @@ logs aren't trimmed during a measurement.
 """
 
 import json
-import socket
 import time
 import urllib.request
 from abc import ABC, abstractmethod
@@ -16,7 +15,6 @@ from pathlib import Path
 from typing import ClassVar
 
 from tests.support.cluster import Cluster, ClusterNode
-from tests.support.ports import free_port
 
 from bench.processes import READY_SECONDS, BenchFailed, Process
 from bench.systems.restate_sdk import reference_binary, start_service
@@ -248,20 +246,3 @@ def _wait_until(condition: Callable[[], bool], what: str) -> None:
         if time.monotonic() > deadline:
             raise BenchFailed(f"{what} failed for {READY_SECONDS:.0f} s")
         time.sleep(_POLL_SECONDS)
-
-
-def free_pair() -> int:
-    """Returns a free port whose successor is free, too."""
-    while True:
-        port = free_port()
-        if _is_free(port + 1):
-            return port
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except (OSError, OverflowError):
-            return False
-        return True
