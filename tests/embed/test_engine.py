@@ -43,6 +43,7 @@ from perdure.embed.engine import Embedded
 from perdure.server.listeners import HttpListeners
 
 
+@pytest.mark.slow
 def test_state_survives_a_stop(tmp_path: Path) -> None:
     async def work() -> None:
         for left in (9, 8):
@@ -313,6 +314,7 @@ def test_killed_program_continues_where_it_was(tmp_path: Path) -> None:
     assert lines == [*map(str, range(int(lines[0]), 300)), "counted"]
 
 
+@pytest.mark.slow
 def test_early_call_waits_until_the_services_are_registered(monkeypatch) -> None:
     port, register = free_port(), EmbeddedNode._register_services
     early = Service("Early", elsewhere=True)

@@ -95,6 +95,7 @@ async def _collect(messages: AsyncIterator[Any]) -> list[Any]:
     return [each async for each in messages]
 
 
+@pytest.mark.slow
 def test_handle_knows_status_signals_result_and_stream() -> None:
     async def use() -> None:
         async with Embedded(None, orders) as engine:

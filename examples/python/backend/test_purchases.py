@@ -99,6 +99,7 @@ def test_busy_tenant_does_not_delay_another(durable: Durable) -> None:
     assert sorted(printed.calls[:3]) == [("a",), ("a",), ("g",)]
 
 
+@pytest.mark.slow
 def test_report_has_each_tenant(durable: Durable) -> None:
     durable.stub(ask_for_payment)
     mails = durable.stub(send_mail)

@@ -58,6 +58,7 @@ class Stream:
         self._connection.close()
 
 
+@pytest.mark.slow
 def test_watched_invocation_sends_hints(server: RunningNode) -> None:
     target = server.send("/Probe/nap/send", 3600)
     server.wait_status(target, "suspended")

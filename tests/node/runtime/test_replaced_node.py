@@ -68,6 +68,7 @@ def test_replaced_node_starts_only_if_overruled_or_in_doubt(tmp_path):
         take_set(node)
 
 
+@pytest.mark.slow
 def test_node_that_has_worked_since_a_restore_keeps_serving(tmp_path):
     with running(tmp_path) as node:
         take_set(node)

@@ -73,6 +73,7 @@ def _count(proxy: Proxy, *answers: Answer) -> int:
         return client.call(count)
 
 
+@pytest.mark.slow
 def test_calls_are_repeated_while_a_proxy_has_no_server(proxy: Proxy) -> None:
     assert _count(proxy, (502, {}, b"<h1>Bad Gateway</h1>"), (503, {}, b""), (200, {}, b"7")) == 7
     assert len(proxy.keys) == 3
