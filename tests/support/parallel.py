@@ -1,8 +1,8 @@
 """A pytest plugin that divides the work of a parallel run evenly among xdist's workers.
 
 Normally, every worker imports every module, and takes the next one whenever it is idle. That suits
-slow tests, whose durations vary widely. For fast tests, importing a module costs about as much as
-running it, so ``--divide-modules`` gives each module to one worker before it is imported.
+slow tests, whose durations vary widely. For fast tests, the repeated imports cost more than this
+balancing saves, so ``--divide-modules`` gives each module to one worker before it is imported.
 """
 
 from collections.abc import Sequence
