@@ -199,7 +199,7 @@ def node_command(
         words: The verb and its arguments.
         ports: Those of the ingress, the admin API and the node itself.
     """
-    verb, *flags = *words, "--log-level", "error"
+    verb, flags = words[0], [*words[1:], "--log-level", "error"]
     server = ServerProcess(folder, verb=verb, flags=flags, node_name="node-1", ports=ports)
     return list(server.command), server.environment
 
