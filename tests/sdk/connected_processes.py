@@ -4,13 +4,13 @@ import json
 import os
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.calls import send_json
 from tests.support.ports import free_port
 from tests.support.server_process import ServerProcess
 
@@ -63,80 +63,53 @@ def children_of(parent: int) -> list[int]:
     return [int(line) for line in found.stdout.split()]
 
 
-class Server:
-    """A ``ServerProcess`` with a user's command line, and blocking calls to its ports."""
+class Server(ServerProcess):
+    """A server with ``folder`` as its base directory, whose ``start`` blocks until it is ready.
+
+    Its URLs are those that it reports, which end with a slash.
+    """
 
     def __init__(
         self, folder: Path, *options: str, command: str = "server", module: str = "perdure"
     ) -> None:
-        self._server = server = ServerProcess(folder.parent)
-        server.log_path = folder.parent / f"server-{server.ingress_port}.log"
-        server.command = [
-            *(sys.executable, "-m", module, command, "--json", *options),
-            *("--base-dir", str(folder), "--log-level", "warning"),
-            *("--ingress-address", f"127.0.0.1:{server.ingress_port}"),
-            *("--admin-address", f"127.0.0.1:{server.admin_port}"),
-            *("--bind-address", f"127.0.0.1:{free_port()}"),
-        ]
-        self.ingress_url = self.admin_url = self.node_url = ""
-
-    @property
-    def process(self) -> "subprocess.Popen[bytes]":
-        return self._server.process
+        super().__init__(
+            folder.parent,
+            verb=command,
+            flags=("--json", *options, "--log-level", "warning"),
+            command=(sys.executable, "-m", module),
+            base_dir=folder,
+            node_name="node-1",
+            ports=(free_port(), free_port(), free_port()),
+        )
+        self.log_path = folder.parent / f"server-{self.ingress_port}.log"
+        self._settings = self.environment
 
     def start(self, stderr: int | None = None) -> None:
         # Tests configure the server by changing their own environment and directory.
-        self._server.environment, self._server.cwd = dict(os.environ), Path.cwd()
-        self._server.start(subprocess.PIPE, stderr)
-        line = self.process.stdout.readline()
-        assert line, self._server.log_tail()
-        ready = json.loads(line)
+        self.environment, self.cwd = {**os.environ, **self._settings}, Path.cwd()
+        ready = json.loads(self.start_and_read_line(stderr))
         self.ingress_url, self.admin_url = ready["ingress_url"], ready["admin_url"]
         self.node_url = ready["node_url"]
 
     def kill(self) -> None:
-        """Ends the process as ``kill -9`` does."""
-        with self.process as process:  # which also closes its pipe
-            process.kill()
+        """Kills the process, which may have ended already."""
+        self.close()
 
     def stop(self) -> None:
         """Ends the process as a service manager does."""
-        with self.process as process:
-            process.terminate()
-            assert process.wait(120) == 0
-
-    def call(self, path: str, body: object = None, timeout: float = 60, key: str = "") -> Any:
-        """Calls a handler, and returns its result. ``key``: the idempotency key."""
-        return _send(self.ingress_url + path, "POST", body, timeout, key)
+        assert self.terminate() == 0
 
     def attach(self, invocation: str) -> Any:
         """Waits for the result of an invocation."""
-        return _send(f"{self.ingress_url}restate/invocation/{invocation}/attach", "GET", None, 60)
-
-    def admin(self, method: str, path: str, body: object = None) -> Any:
-        return _send(self.admin_url + path, method, body, 60)
-
-
-def _send(url: str, method: str, body: object, timeout: float, key: str = "") -> Any:
-    content = None if body is None else json.dumps(body).encode()
-    headers = {} if body is None else {"content-type": "application/json"}
-    if key:
-        headers["idempotency-key"] = key
-    request = urllib.request.Request(url, content, headers, method=method)
-    with urllib.request.urlopen(request, timeout=timeout) as response:
-        found = response.read()
-        return json.loads(found) if found else None
+        return send_json("GET", f"{self.ingress_url}restate/invocation/{invocation}/attach")
 
 
 @contextmanager
 def server(folder: Path) -> Iterator[Server]:
     """A server that runs until the end of the block, whatever happened to it before."""
-    running = Server(folder)
-    running.start()
-    try:
+    with Server(folder) as running:
+        running.start()
         yield running
-    finally:
-        running.kill()
 
 
 @contextmanager

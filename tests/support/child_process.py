@@ -74,7 +74,7 @@ class ManagedProcess:
 
         Further output stays in a pipe, so the process must not print much.
         """
-        self.start(subprocess.PIPE, stderr)
+        ManagedProcess.start(self, subprocess.PIPE, stderr)  # An override may call this method.
         assert self.process is not None and self.process.stdout is not None
         if not (line := self.process.stdout.readline()):
             raise ProcessFailed(f"{self.name} ended with code {self.wait_exit()}{self.log_tail()}")

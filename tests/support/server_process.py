@@ -34,14 +34,17 @@ class ServerProcess(ManagedProcess):
         flags: Sequence[str] = (),
         settings: Mapping[str, str] | None = None,
         command: Sequence[str] | None = None,
+        base_dir: Path | None = None,
         node_name: str = "n1",
         host: str = "127.0.0.1",
         ports: tuple[int, int, int] | None = None,
     ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
-        self.base_dir = folder / "data"
+        self.base_dir = base_dir or folder / "data"
         self.node_name, self.host = node_name, host
         self.ingress_port, self.admin_port, self.own_port = ports or (free_port(), free_port(), 0)
+        self.ingress_url = f"http://{host}:{self.ingress_port}"
+        self.admin_url = f"http://{host}:{self.admin_port}"
         super().__init__(
             "server",
             [*(command or PERDURE), verb, "--base-dir", str(self.base_dir), *flags],
@@ -59,14 +62,6 @@ class ServerProcess(ManagedProcess):
     def data(self) -> Path:
         """The node's folder in the base directory."""
         return self.base_dir / self.node_name
-
-    @property
-    def ingress_url(self) -> str:
-        return f"http://{self.host}:{self.ingress_port}"
-
-    @property
-    def admin_url(self) -> str:
-        return f"http://{self.host}:{self.admin_port}"
 
     def is_healthy(self, admin_statuses: tuple[int, ...] = (200,)) -> bool:
         """Returns whether the ingress and the admin API are healthy. Fails if the server ended."""
@@ -96,11 +91,11 @@ class ServerProcess(ManagedProcess):
 
     def call(self, path: str, body: object = None, timeout: float = 60, key: str = "") -> Any:
         """Calls a handler, and blocks until it returns. ``key`` is the idempotency key."""
-        return send_json("POST", f"{self.ingress_url}/{path}", body, timeout, key)
+        return send_json("POST", f"{self.ingress_url.rstrip('/')}/{path}", body, timeout, key)
 
     def admin(self, method: str, path: str, body: object = None) -> Any:
         """Sends a blocking request to the admin API, and returns the decoded response."""
-        return send_json(method, f"{self.admin_url}/{path}", body)
+        return send_json(method, f"{self.admin_url.rstrip('/')}/{path}", body)
 
     async def register(self, service_port: int, *, use_http_11: bool = False) -> None:
         """Registers a service endpoint on this machine."""
