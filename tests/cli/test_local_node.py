@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
-from tests.cli.node_process import node_words, running
+from tests.cli.node_process import running
 from tests.cli.terminal import Terminal
 
 from perdure.cli import connecting, options
@@ -29,12 +29,6 @@ def folder(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path
         yield Path(name)
 
 
-def words(folder: Path) -> list[str]:
-    found = node_words("server", folder)
-    found[found.index("--base-dir") + 1] = str(folder / "perdure-data")
-    return found
-
-
 def test_default_place_is_that_of_the_settings() -> None:
     assert (Config().base_dir, Config().node_name) == DEFAULT_PLACE
 
@@ -43,7 +37,7 @@ def test_default_place_is_that_of_the_settings() -> None:
 def test_commands_use_the_socket_without_address_and_token(
     folder: Path, terminal: Terminal, admin: FakeAdminServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with running(folder / "node.log", *words(folder)) as (process, ready):
+    with running(folder, data="perdure-data") as (process, ready):
         assert terminal.type(*LIST, "--json").json == {"deployments": []}
         missing = terminal.type("deployments", "describe", "dp_16ZzZZ")
         assert missing.code == 1
@@ -79,7 +73,7 @@ def test_cluster_wait_finds_a_socket_that_appears_later(
 
         def start_node(message: str) -> None:
             if "not responding" in message:
-                stack.enter_context(running(folder / "node.log", *words(folder)))
+                stack.enter_context(running(folder, data="perdure-data"))
 
         monkeypatch.setattr(cluster_wait, "print_message", start_node)
         assert terminal.type("cluster", "wait", "--timeout", "1m").code == 0

@@ -15,8 +15,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from tests.cli.node_process import ROOT, node_words, running
+from tests.cli.node_process import ANY_PORTS, running
 from tests.cli.terminal import Done, Terminal
+from tests.support.child_process import ROOT, ManagedProcess
 from tests.support.polling import DEADLINE_SECONDS, wait_for
 
 from perdure.admin.invocation_status import ALIASES, STATUSES
@@ -66,11 +67,10 @@ class Shop:
 @pytest.fixture(scope="module")
 def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[dict[str, Any], str]]:
     folder = tmp_path_factory.mktemp("shop")
-    with (
-        running(folder / "node.log", *node_words("server", folder)) as (_, ready),
-        running(folder / "service.log", "tests.cli.example_services") as (_, port),
-    ):
-        yield json.loads(ready), f"http://127.0.0.1:{port.strip()}"
+    command = [sys.executable, "-m", "tests.cli.example_services"]
+    service = ManagedProcess("service", command, folder / "service.log")
+    with running(folder) as (_, ready), service:
+        yield json.loads(ready), f"http://127.0.0.1:{service.start_and_read_line().strip()}"
 
 
 @pytest.fixture
@@ -547,9 +547,9 @@ def test_bad_state_edits_are_rejected(
 
 @pytest.mark.long
 def test_up_continues_after_restart(tmp_path: Path, terminal: Terminal) -> None:
-    for generation in (1, 2):
-        log = tmp_path / f"up-{generation}.log"
-        with running(log, *node_words("up", tmp_path)) as (process, line):
+    log = tmp_path / "server.log"
+    for _ in range(2):
+        with running(tmp_path, verb="up") as (process, line):
             ready = json.loads(line)
             assert ready["event"] == "ready"
             assert ready["pid"] == process.pid
@@ -563,17 +563,16 @@ def test_up_continues_after_restart(tmp_path: Path, terminal: Terminal) -> None:
 
 @pytest.mark.parametrize("host", ["", "*", "[::]", "0.0.0.0"])
 def test_wildcard_address_accepts_ipv4(tmp_path: Path, free_port: int, host: str) -> None:
-    words = [*node_words("server", tmp_path), "--ingress-address", f"{host}:{free_port}"]
-    with running(tmp_path / "node.log", *words) as (_, line):
+    with running(tmp_path, "--ingress-address", f"{host}:{free_port}") as (_, line):
         assert json.loads(line)["ingress_url"] == f"http://localhost:{free_port}/"
         with socket.create_connection(("127.0.0.1", free_port), timeout=DEADLINE_SECONDS):
             pass
 
 
 def test_second_node_with_same_data_is_rejected(tmp_path: Path, terminal: Terminal) -> None:
-    words = node_words("server", tmp_path)
-    with running(tmp_path / "node.log", *words):
-        done = terminal.type(*words[1:], "--set", "lock-timeout=0s")
+    words = ["server", "--json", "--base-dir", str(tmp_path / "data"), *ANY_PORTS]
+    with running(tmp_path):
+        done = terminal.type(*words, "--set", "lock-timeout=0s")
     assert done.code == exit_codes.START
     assert "error: [DIR0001]" in done.err
 

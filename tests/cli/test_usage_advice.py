@@ -1,12 +1,10 @@
 """Mistakes on the command line are answered with the next step."""
 
 import socket
-import subprocess
-import sys
 
 import pytest
-from tests.cli.node_process import node_words
-from tests.support.polling import DEADLINE_SECONDS
+from tests.cli.node_process import ANY_PORTS
+from tests.support.command_line import run_perdure
 from tests.support.ports import free_ports
 
 from perdure.cli import exit_codes
@@ -42,10 +40,8 @@ def test_mistake_has_advice(terminal, typed, advice):
 
 
 def up(folder, *words):
-    command = [sys.executable, "-m", *node_words("up", folder), *words]
-    return subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, timeout=DEADLINE_SECONDS
-    )
+    flags = ("--json", "--base-dir", folder / "data", *ANY_PORTS)
+    return run_perdure("up", *flags, *words, cwd=folder, code=None)
 
 
 @pytest.mark.slow

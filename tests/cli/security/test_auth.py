@@ -2,8 +2,6 @@
 
 import json
 import os
-import subprocess
-import sys
 import tomllib
 from collections.abc import Iterator
 from contextlib import closing
@@ -14,9 +12,9 @@ from typing import Any
 
 import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
-from tests.cli.node_process import node_words, running
+from tests.cli.node_process import running
 from tests.cli.terminal import Done, Terminal
-from tests.support.child_process import clean_environment
+from tests.support.command_line import run_perdure
 
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.security.auth import _remove_expired
@@ -31,7 +29,7 @@ def node() -> Iterator[dict[str, Any]]:
     """A node whose data directory has a short path, so that its socket is in there."""
     with TemporaryDirectory() as name:
         folder = Path(name)
-        with running(folder / "node.log", *node_words("server", folder)) as (_, ready):
+        with running(folder) as (_, ready):
             yield json.loads(ready)
 
 
@@ -167,11 +165,8 @@ def _user() -> str:
 def test_check_needs_neither_address_nor_key(node: dict[str, Any], tmp_path: Path) -> None:
     program = tmp_path / "shop.py"
     program.write_text('from perdure import App, Service\n\napp = App(Service("Shop"))\n')
-    command = [sys.executable, "-m", "perdure", "check", f"{program}:app"]
     local = {"PERDURE_BASE_DIR": str(Path(node["data_directory"]).parent)}
-    done = subprocess.run(
-        command, env={**clean_environment(), **local}, capture_output=True, text=True, check=False
-    )
+    done = run_perdure("check", f"{program}:app", environment=local, code=None)
     assert (done.returncode, "in-flight" in done.stderr) == (0, True), done
 
 

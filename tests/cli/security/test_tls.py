@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.cli.fake_admin_server import serving
-from tests.cli.node_process import node_words, running
+from tests.cli.node_process import running
 from tests.cli.terminal import Terminal
 from tests.cli.tls_handshake import connect
 from tests.support.ports import free_ports
@@ -189,8 +189,7 @@ def test_workers_share_ports_with_tls(terminal: Terminal, tmp_path: Path) -> Non
         "cluster.bind-address": f"127.0.0.1:{free_ports(2 * PORTS_PER_ENGINE_PROCESS)}",
     }
     flags = [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
-    words = [*node_words("up", tmp_path), "--workers", "2", *flags]
-    with running(tmp_path / "node.log", *words) as (_, ready):
+    with running(tmp_path, "--workers", "2", *flags, verb="up") as (_, ready):
         url = json.loads(ready)["admin_url"]
         for _ in range(12):  # connections, which the kernel distributes
             make_tls = partial(trusting, Path(made["authority"]))
