@@ -5,8 +5,6 @@ against Restate's own server. A test that passes there too shows that perdure is
 """
 
 import os
-import urllib.error
-import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -41,8 +39,7 @@ class Server:
         self.base = base
         self.process = process = ServerProcess(base)
         process.cwd, process.has_own_group = base, True
-        self.ingress = Ingress(f"http://127.0.0.1:{process.ingress_port}")
-        self.admin = Admin(f"http://127.0.0.1:{process.admin_port}")
+        self.ingress, self.admin = Ingress(process.ingress_url), Admin(process.admin_url)
         if _IS_REFERENCE:
             process.command, process.environment = _reference_command(process)
         if identity_key is not None:
@@ -61,9 +58,7 @@ class Server:
         self.process.close()
 
     def _is_healthy(self) -> bool:
-        self.process.check_alive()
-        urls = (f"{self.admin.url}/health", f"{self.ingress.url}/restate/health")
-        return all(map(_returns_200, urls)) and all(map(self._has_leader, range(0, 256, 16)))
+        return self.process.is_healthy() and all(map(self._has_leader, range(0, 256, 16)))
 
     def _has_leader(self, first_byte: int) -> bool:
         """Returns whether there is a leader for partition keys with this first byte.
@@ -72,17 +67,6 @@ class Server:
         """
         missing = format_invocation_id(make_invocation_id(first_byte << 56, 0))
         return self.ingress.output(missing).status == 404
-
-
-_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # whatever HTTP_PROXY says
-
-
-def _returns_200(url: str) -> bool:
-    try:
-        with _DIRECT.open(url, timeout=2) as response:
-            return bool(response.status == 200)
-    except (urllib.error.URLError, OSError):
-        return False
 
 
 def _reference_command(server: ServerProcess) -> tuple[list[str], dict[str, str]]:
