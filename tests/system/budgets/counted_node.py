@@ -1,6 +1,5 @@
 """Runs ``perdure up`` with the probe, and samples what one request costs."""
 
-import asyncio
 import json
 import mmap
 import os
@@ -12,9 +11,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.calls import request
 from tests.support.child_process import ProcessFailed, clean_environment
-from tests.support.polling import until, wait_for
+from tests.support.polling import wait_for
 from tests.support.server_process import ServerProcess
 from tests.system.budgets import probe
 from tests.system.budgets.workloads import Workload
@@ -153,15 +151,13 @@ class CountedNode:
 @contextmanager
 def counted_node(python: Path, workload: Workload, folder: Path) -> Iterator[CountedNode]:
     """Starts a node for a workload's program, with the interpreter from ``create_environment``."""
-    server = ServerProcess(folder)
-    server.command = [str(python), "-m", "perdure", "up", workload.program]
-    server.command += ["--processes", "1", "--base-dir", str(server.base_dir), "--node-name", "n1"]
-    variables = {"INGRESS_URL": f"http://127.0.0.1:{server.ingress_port}", "PYTHONPATH": ""}
+    flags = (workload.program, "--processes", "1")
+    server = ServerProcess(folder, verb="up", flags=flags, command=(str(python), "-m", "perdure"))
+    variables = {"INGRESS_URL": server.ingress_url, "PYTHONPATH": ""}
     variables |= workload.variables
     server.environment |= {**variables, "PROBE_FOLDER": str(folder)}
     server.environment["PERDURE_WORKER__PARTITION_COUNT"] = str(workload.partition_count)
-    with ExitStack() as stack:
-        stack.callback(server.close)
+    with server, ExitStack() as stack:
         server.start()
         client = subprocess.Popen(
             [python, "-m", "tests.system.budgets.workloads"],
@@ -173,17 +169,11 @@ def counted_node(python: Path, workload: Workload, folder: Path) -> Iterator[Cou
         )
         stack.enter_context(client)
         stack.callback(client.kill)
-        asyncio.run(_wait_for_worker(server))
+        wait_for(
+            lambda: server.is_healthy() and server.admin("GET", "services")["services"],
+            what=lambda: f"a worker{server.log_tail()}",
+        )
         yield CountedNode(server, client, folder)
-
-
-async def _wait_for_worker(server: ServerProcess) -> None:
-    async def list_services() -> list[object]:
-        server.check_alive()
-        return (await request(server.admin_port, "GET", "/services")).json()["services"]
-
-    await server.wait_healthy(_TIMEOUT_SECONDS)
-    await until(list_services, what=lambda: f"a worker{server.log_tail()}")
 
 
 def _children(pid: int) -> list[int]:
