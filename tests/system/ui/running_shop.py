@@ -1,78 +1,52 @@
 """A real node with the shop's services, each in its own process, on free ports."""
 
 import json
-import os
-import subprocess
-import sys
-import urllib.request
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from tests.support.calls import send_json
+from tests.support.child_process import ManagedProcess
+from tests.support.command_line import PERDURE
+from tests.support.server_process import ServerProcess
 from tests.system.ui.orders import Shop
 
-_LOOPBACK = "127.0.0.1:0"
-_STOP_SECONDS = 30
 # So that what can't succeed is paused within seconds.
 _QUICK_RETRIES = {"PERDURE_RETRY__ATTEMPTS_MAX": "3", "PERDURE_RETRY__INITIAL_INTERVAL": "100ms"}
 
 
-class RunningShop:
-    """``url``: of the admin port; ``shop``: places orders."""
+class RunningNode:
+    """A server that is ready. ``url`` is that of the admin port, and ``shop`` places orders."""
 
-    def __init__(self, folder: Path, **settings: str) -> None:
-        self._processes: list[subprocess.Popen[str]] = []
-        environment = {**os.environ, **_QUICK_RETRIES, **settings}
-        options = ("ingress-address", "admin-address", "bind-address")
-        node = self._start(
-            *("up", "--json", "--base-dir", str(folder)),
-            *(part for name in options for part in (f"--{name}", _LOOPBACK)),
-            environment=environment,
+    def __init__(self, folder: Path, verb: str, *flags: str, settings: Mapping[str, str]) -> None:
+        self.server = ServerProcess(
+            folder, verb=verb, flags=(*flags, "--json"), settings=settings, node_name="node-1"
         )
-        self.url = str(node["admin_url"]).rstrip("/")
-        self.node_url = str(node["node_url"])
-        self.shop = Shop(str(node["ingress_url"]))
-        self.deploy("shop.py")
+        self._processes: list[ManagedProcess] = [self.server]
+        ready = json.loads(self.server.start_and_read_line())
+        self.url, self.node_url = ready["admin_url"].rstrip("/"), ready.get("node_url")
+        self.shop = Shop(ready["ingress_url"])
+
+    def admin(self, method: str, path: str, body: object = None) -> Any:
+        return send_json(method, f"{self.url}/{path}", body)
 
     def deploy(self, program: str) -> str:
         """Serves a program of this folder and registers it; returns the id of the deployment."""
-        path = str(Path(__file__).with_name(program))
-        serving = self._start("run", path, "--port=0", "--json", environment=dict(os.environ))
-        return str(self.admin("POST", "deployments", {"uri": serving["url"]})["id"])
-
-    def admin(self, method: str, path: str, body: object = None) -> Any:
-        """Sends a request to the admin API and returns its decoded response."""
-        content = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(
-            f"{self.url}/{path}", content, {"content-type": "application/json"}, method=method
-        )
-        with urllib.request.urlopen(request, timeout=_STOP_SECONDS) as response:
-            text = response.read()
-        return json.loads(text) if text else None
+        command = [*PERDURE, "run", str(Path(__file__).with_name(program)), "--port=0", "--json"]
+        service = ManagedProcess(program, command, self.server.log_path.with_name("services.log"))
+        self._processes.append(service)
+        url = json.loads(service.start_and_read_line())["url"]
+        return str(self.admin("POST", "deployments", {"uri": url})["id"])
 
     def stop(self) -> None:
-        for process in self._processes:
-            process.terminate()
-        for process in self._processes:
-            try:
-                process.wait(_STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-            assert process.stdout is not None
-            process.stdout.close()
+        with ThreadPoolExecutor(len(self._processes)) as threads:
+            list(threads.map(ManagedProcess.stop, self._processes))
 
-    def _start(self, *command: str, environment: dict[str, str]) -> dict[str, Any]:
-        """Starts a command of perdure; returns the line that it prints when it is ready."""
-        process = subprocess.Popen(
-            [sys.executable, "-m", "perdure", *command],
-            env=environment,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-        )
-        self._processes.append(process)
-        assert process.stdout is not None
-        line = process.stdout.readline()
-        assert line, f"perdure {command[0]} ended with {process.wait()}"
-        found: dict[str, Any] = json.loads(line)
-        return found
+
+class RunningShop(RunningNode):
+    """``perdure up`` with the shop's services."""
+
+    def __init__(self, folder: Path, **settings: str) -> None:
+        super().__init__(folder, "up", settings=_QUICK_RETRIES | settings)
+        self.deploy("shop.py")

@@ -1,9 +1,6 @@
 """Signing in to the web UI of a closed or open admin port."""
 
 import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.node.access.oidc_issuer import AUDIENCE, SigningKey, issuer_in_thread
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
-from tests.system.ui.orders import Shop
-from tests.system.ui.running_shop import RunningShop
+from tests.system.ui.running_shop import RunningNode, RunningShop
 
 from perdure.cli.security.private_authority import issue, make_authority
 
@@ -30,26 +27,16 @@ def node(chromium: str, tmp_path: Path) -> Iterator[RunningShop]:
     node.stop()
 
 
-class OpenNode(RunningShop):
+class OpenNode(RunningNode):
     """``perdure up`` with a program, and an open admin port."""
 
     def __init__(self, folder: Path) -> None:
-        self._processes = []
-        self._base_dir = folder / "data"
-        node = self._start(
-            *("up", str(Path(__file__).with_name("bookings.py")), "--json"),
-            *("--base-dir", str(folder / "data")),
-            *(f"--{name}-address=127.0.0.1:0" for name in ("ingress", "admin", "bind")),
-            environment={**os.environ, "BOOKINGS_FOLDER": str(folder)},
-        )
-        self.url = str(node["admin_url"]).rstrip("/")
-        self.shop = Shop(str(node["ingress_url"]))
+        program = str(Path(__file__).with_name("bookings.py"))
+        super().__init__(folder, "up", program, settings={"BOOKINGS_FOLDER": str(folder)})
 
     def login(self) -> dict[str, str]:
-        command = [sys.executable, "-m", "perdure", "auth", "login", "--json"]
-        environment = {**os.environ, "PERDURE_BASE_DIR": str(self._base_dir)}
-        link: dict[str, str] = json.loads(subprocess.check_output(command, env=environment))
-        return link
+        local = {"PERDURE_BASE_DIR": str(self.server.base_dir)}
+        return json.loads(run_perdure("auth", "login", "--json", environment=local).stdout)
 
 
 @pytest.fixture
@@ -159,8 +146,10 @@ def test_users_sign_in_at_their_issuer_over_tls(
     for name, content in contents.items():
         (tmp_path / name).write_bytes(content)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca"))
-    monkeypatch.setenv("PERDURE_TLS__CERTIFICATE_FILE", str(tmp_path / "crt"))
-    monkeypatch.setenv("PERDURE_TLS__KEY_FILE", str(tmp_path / "key"))
+    tls = {
+        "PERDURE_TLS__CERTIFICATE_FILE": str(tmp_path / "crt"),
+        "PERDURE_TLS__KEY_FILE": str(tmp_path / "key"),
+    }
     with issuer_in_thread(SigningKey()) as issuer:
         file = tmp_path / "access.toml"
         file.write_text(
@@ -168,7 +157,7 @@ def test_users_sign_in_at_their_issuer_over_tls(
             '[[issuers.corp.rules]]\nwhen = { groups = "shop" }\nrole = "viewer"\n'
         )
         issuer.user = {"sub": "ada", "groups": ["staff"]}
-        node = RunningShop(tmp_path, PERDURE_AUTH__ACCESS_FILE=str(file))
+        node = RunningShop(tmp_path, PERDURE_AUTH__ACCESS_FILE=str(file), **tls)
         try:
             node.admin("POST", "perdure/keys", {"name": "root", "role": "admin"})
             node.admin("PATCH", "perdure/access", {"admin": "closed"})
