@@ -1,12 +1,8 @@
 """The attempts of steps, their stack traces and log lines, and crashes in the timeline."""
 
-import json
 import os
 import signal
-import subprocess
-import sys
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from http.server import ThreadingHTTPServer
@@ -15,7 +11,10 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from tests.support.child_process import ManagedProcess
+from tests.support.command_line import PERDURE, run_perdure
 from tests.support.polling import wait_for
+from tests.support.server_process import ServerProcess
 from tests.system.ui.conftest import DEADLINE_MS, PICTURES
 from tests.system.ui.payload_decoder import Decoder
 
@@ -25,59 +24,27 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 NOTE = "<img src=x onerror=alert(1)>\u202e" + "long" * 60
+_LOG_LINES = {"PERDURE_FAILURE_LOG_LINES": "50"}
 
 
 class Invoices:
     """A server and a worker, which tests may kill."""
 
     def __init__(self, folder: Path, decoder_url: str) -> None:
-        self._folder, self._decoder_url = folder, decoder_url
-        self.admin = self.ingress = "http://127.0.0.1:0"
-        self.start_server()
-        self.start_worker()
-
-    def start_server(self) -> None:
-        self.server = self._start(
-            *("up", "--json", f"--base-dir={self._folder}", "--bind-address=127.0.0.1:0"),
-            f"--admin-address={self.admin.removeprefix('http://')}",
-            f"--ingress-address={self.ingress.removeprefix('http://')}",
-            PERDURE_UI__DECODER_URL=self._decoder_url,
-        )
-        assert self.server.stdout is not None
-        ready = json.loads(self.server.stdout.readline())
-        self.admin, self.ingress = ready["admin_url"].rstrip("/"), ready["ingress_url"].rstrip("/")
-
-    def start_worker(self, **variables: str) -> None:
+        settings = {**_LOG_LINES, "PERDURE_UI__DECODER_URL": decoder_url}
+        self.server = ServerProcess(folder, verb="up", flags=["--json"], settings=settings)
+        self.admin = self.server.admin_url
+        self.server.start_and_read_line()
         program = str(Path(__file__).with_name("invoices.py"))
-        self.worker = self._start("run", program, "--json", "--connect", self.ingress, **variables)
-        assert self.worker.stdout is not None
-        self.worker.stdout.readline()
+        command = [*PERDURE, "run", program, "--json", "--connect", self.server.ingress_url]
+        self.worker = ManagedProcess("worker", command, folder / "worker.log", dict(_LOG_LINES))
+        self.worker.start_and_read_line()
 
     def send(self, handler: str, argument: str) -> str:
-        url, body = f"{self.ingress}/Invoices/{handler}/send", json.dumps(argument).encode()
-        request = urllib.request.Request(url, body, {"content-type": "application/json"})
-        with urllib.request.urlopen(request) as response:
-            return str(json.load(response)["invocationId"])
+        return self.server.call(f"Invoices/{handler}/send", argument)["invocationId"]
 
     def wait_until(self, id: str, condition: Callable[[Any], object]) -> Any:
-        def describe() -> Any:
-            with urllib.request.urlopen(f"{self.admin}/perdure/invocations/{id}") as response:
-                return json.load(response)
-
-        return wait_for(describe, condition)
-
-    def _start(self, *command: str, **variables: str) -> "subprocess.Popen[bytes]":
-        return subprocess.Popen(
-            [sys.executable, "-m", "perdure", *command],
-            env={**os.environ, "PERDURE_FAILURE_LOG_LINES": "50", **variables},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-        )
-
-
-def kill(process: "subprocess.Popen[bytes]") -> None:
-    with process:
-        process.kill()
+        return wait_for(lambda: self.server.admin("GET", f"perdure/invocations/{id}"), condition)
 
 
 def look(page: "Page", name: str) -> None:
@@ -95,9 +62,8 @@ def invoices(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         Thread(target=decoder.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{decoder.server_port}/decode"
         invoices = Invoices(tmp_path_factory.mktemp("invoices"), url)
-        yield invoices
-        kill(invoices.worker)
-        kill(invoices.server)
+        with invoices.server, invoices.worker:
+            yield invoices
         decoder.shutdown()
 
 
@@ -131,9 +97,8 @@ def test_failed_step_shows_its_line_attempts_worker_and_logs(
     attempts.locator(".trace-culprit").wait_for()
     look(page, "failed-step")
 
-    command = "-m", "perdure", "invocations", "describe", id
-    environment = {**os.environ, "PERDURE_ADMIN_URL": invoices.admin}
-    described = subprocess.check_output([sys.executable, *command], env=environment, text=True)
+    environment = {"PERDURE_ADMIN_URL": invoices.admin}
+    described = run_perdure("invocations", "describe", id, environment=environment).stdout
     assert "Attempt 14 of step add_up failed" in described and "issuing an invoice" in described
     assert 'return invoice["total"]' in described and "\u202e" not in described
 
@@ -157,8 +122,8 @@ def test_crashes_break_the_bar_and_count_as_attempts(
     first = wait_for_step(bool)
     os.kill(first, signal.SIGKILL)  # its supervisor replaces it
     wait_for_step(lambda pid: pid != first)
-    kill(invoices.server)
-    invoices.start_server()
+    invoices.server.kill()
+    invoices.server.start_and_read_line()
     wait_for_step(bool)
     (tmp_path / "flag").touch()
     assert invoices.wait_until(id, lambda it: "completed_at" in it)["attempt_count"] == 3
@@ -171,8 +136,9 @@ def test_crashes_break_the_bar_and_count_as_attempts(
 
 
 def test_encrypted_failure_is_decoded_by_the_browser(invoices: Invoices, page: "Page") -> None:
-    kill(invoices.worker)
-    invoices.start_worker(INVOICES_ARE_ENCRYPTED="1")
+    invoices.worker.kill()
+    invoices.worker.environment["INVOICES_ARE_ENCRYPTED"] = "1"
+    invoices.worker.start_and_read_line()
     id = invoices.send("issue", "a secret")
     invoices.wait_until(id, lambda invocation: "completed_at" in invocation)
     page.goto(f"{invoices.admin}/ui/invocations/{id}")
