@@ -3,8 +3,8 @@
 import asyncio
 import os
 import signal
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from contextlib import closing, contextmanager
 from functools import partial
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
@@ -26,6 +26,7 @@ from tests.cluster.transport.fabric_harness import (
     peer,
     until,
 )
+from tests.support.tcp_proxy import TcpProxy
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import Peer
@@ -46,68 +47,22 @@ def quick_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- Silent connections ---------------------------------------------------------------------------
 
 
-class Proxy:
-    """Forwards bytes between two nodes, per direction only while ``there`` or ``back`` is set."""
-
-    def __init__(self, host: str, port: int) -> None:
-        self._target = host, port
-        self.there, self.back = asyncio.Event(), asyncio.Event()
-        self.there.set()
-        self.back.set()
-        self.tasks = set[asyncio.Task[None]]()
-        self.address = ""
-
-    @asynccontextmanager
-    async def running(self) -> AsyncGenerator["Proxy", None]:
-        server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        try:
-            yield self
-        finally:
-            server.close()
-            for task in self.tasks:
-                task.cancel()
-            await asyncio.gather(*self.tasks, return_exceptions=True)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far_reader, far_writer = await asyncio.open_connection(*self._target)
-        for work in (
-            self._copy(reader, far_writer, self.there),
-            self._copy(far_reader, writer, self.back),
-        ):
-            self.tasks.add(asyncio.ensure_future(work))
-
-    @staticmethod
-    async def _copy(
-        reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_open: asyncio.Event
-    ) -> None:
-        try:
-            while data := await reader.read(65_536):
-                await is_open.wait()
-                writer.write(data)
-                await writer.drain()
-        except ConnectionError:
-            return
-        finally:
-            writer.close()
-
-
-async def _connect_through_proxy(harness: FabricHarness, proxy: Proxy) -> tuple[Member, Member]:
+async def _connect_through_proxy(harness: FabricHarness, proxy: TcpProxy) -> tuple[Member, Member]:
     """Lets node 1 dial node 2 through the proxy. Node 2 can't dial node 1."""
     one, two = harness.members
     two.fabric.set_directory({ONE: PeerAddress(address="127.0.0.1:1")})
-    one.fabric.set_directory({TWO: PeerAddress(address=proxy.address)})
+    one.fabric.set_directory({TWO: PeerAddress(address=f"127.0.0.1:{proxy.port}")})
     await until(lambda: is_up(one, two))
     return one, two
 
 
 async def _with_proxy(
-    harness: FabricHarness, check: Callable[[Member, Member, Proxy], Coroutine[None, None, None]]
+    harness: FabricHarness, check: Callable[[Member, Member, TcpProxy], Coroutine[None, None, None]]
 ) -> None:
     await harness.start(peer(1))
     two = await harness.start(peer(2))
-    host, _, port = two.peer_address.address.rpartition(":")
-    async with Proxy(host, int(port)).running() as proxy:
+    port = int(two.peer_address.address.rpartition(":")[2])
+    with closing(TcpProxy(port)) as proxy:
         one, two = await _connect_through_proxy(harness, proxy)
         await check(one, two, proxy)
         for member in harness.members:
@@ -120,7 +75,7 @@ async def _with_proxy(
 def test_silent_connection_is_closed_and_dialled_again(
     way: str, on: Callable[[Check], None]
 ) -> None:
-    async def silent(one: Member, two: Member, proxy: Proxy) -> None:
+    async def silent(one: Member, two: Member, proxy: TcpProxy) -> None:
         responders: list[Respond] = []
         two.fabric.serve(Count, lambda _, count, respond: responders.append(respond))
         two.fabric.serve_stream(Count, _endless)
@@ -159,7 +114,7 @@ async def _drain(one: Member, target: NodeId) -> None:
 
 @pytest.mark.usefixtures("quick_ticks")
 def test_send_queue_of_a_stalled_peer_is_limited() -> None:
-    async def full(one: Member, two: Member, proxy: Proxy) -> None:
+    async def full(one: Member, two: Member, proxy: TcpProxy) -> None:
         proxy.there.clear()
         blob = Blob(bytes(2_000_000))
         while one.fabric.send(TWO, blob):

@@ -19,9 +19,9 @@ from tests.support.cluster import Cluster
 from tests.support.local_admin import request_locally
 from tests.support.polling import until
 from tests.support.ports import free_ports
+from tests.support.tcp_proxy import TcpProxy
 from tests.system.process.connected_clients import Clients, check_results
 from tests.system.process.connected_program import STEPS
-from tests.system.process.tcp_balancer import TcpBalancer
 from tests.system.process.worker_processes import WorkersProcess
 from tests.web.proxies import ReverseProxy
 
@@ -140,8 +140,7 @@ def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> Non
 def test_process_behind_a_load_balancer_serves_all_partitions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with _cluster(tmp_path) as cluster:
-            balancer = TcpBalancer([node.ingress_port for node in cluster.nodes])
-            await balancer.start()
+            balancer = TcpProxy(*(node.ingress_port for node in cluster.nodes))
             document = {"name": "handlers", "role": "service"}
             made = await post_json(cluster.nodes[0].admin_port, "/perdure/keys", document)
             process = _process(tmp_path, balancer.port, made.json()["key"])

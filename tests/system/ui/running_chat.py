@@ -1,13 +1,11 @@
 """The chat of the examples: its server, its web application, and a model on loopback."""
 
 import json
-import socket
 import sys
 import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -15,6 +13,8 @@ from typing import Any
 from tests.support.child_process import ChildProcess
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
+from tests.support.server_process import ServerProcess
+from tests.support.tcp_proxy import TcpProxy
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples/python/chat_agent"
 _DEADLINE_S = 60
@@ -92,61 +92,6 @@ _REFUND = (
 )
 
 
-class Network:
-    """Passes connections on to a port of this machine. ``cut`` breaks them, and refuses more."""
-
-    def __init__(self, port: int) -> None:
-        self._port = port
-        self._open: list[socket.socket] = []
-        self._is_cut = False
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def cut(self) -> None:
-        self._is_cut = True
-        self._break()
-
-    def mend(self) -> None:
-        self._is_cut = False
-
-    def close(self) -> None:
-        self._listener.close()
-        self._break()
-
-    def _accept(self) -> None:
-        while True:
-            try:
-                near, _ = self._listener.accept()
-                if self._is_cut:
-                    near.close()
-                    continue
-                far = socket.create_connection(("127.0.0.1", self._port))
-            except ConnectionRefusedError:  # the server is away
-                near.close()
-                continue
-            except OSError:
-                return
-            self._open += [near, far]
-            for pair in ((near, far), (far, near)):
-                threading.Thread(target=self._pass_on, args=pair, daemon=True).start()
-
-    def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
-        with suppress(OSError):
-            while content := source.recv(65536):
-                target.sendall(content)
-        for end in (source, target):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-    def _break(self) -> None:
-        for end in self._open:
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-            end.close()
-        self._open.clear()
-
-
 class RunningChat:
     """``server`` and ``web`` are its processes. ``url``: of the page.
 
@@ -154,16 +99,13 @@ class RunningChat:
     """
 
     def __init__(self, folder: Path, model: Model) -> None:
-        ingress, port = free_port(), free_port()
+        port = free_port()
         self.url = f"http://localhost:{port}"
-        perdure = [sys.executable, "-m", "perdure", "up", "--base-dir", str(folder / "data")]
-        addresses = [f"--ingress-address=127.0.0.1:{ingress}"]
-        addresses += [f"--{name}-address=127.0.0.1:0" for name in ("admin", "bind")]
-        self.server = ChildProcess([*perdure, *addresses], {}, folder / "server.log", folder)
-        self.network = Network(ingress)
+        self.server = ServerProcess(folder, verb="up")
+        self.network = TcpProxy(self.server.ingress_port)
         settings = {
-            "STREAMS_URL": self.network.url,
-            "PERDURE_INGRESS_URL": f"http://127.0.0.1:{ingress}",
+            "STREAMS_URL": f"http://127.0.0.1:{self.network.port}",
+            "PERDURE_INGRESS_URL": self.server.ingress_url,
             "MODEL": "openai-chat:mock",
             "OPENAI_BASE_URL": model.url,
             "OPENAI_API_KEY": "none",
@@ -178,7 +120,7 @@ class RunningChat:
 
     def stop(self) -> None:
         self.web.kill()
-        self.server.kill()
+        self.server.close()
         self.network.close()
 
     def _is_ready(self) -> bool:
