@@ -3,14 +3,13 @@
 import asyncio
 import json
 import stat
-import subprocess
-import sys
 from contextlib import closing
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.command_line import run_perdure
 from tests.support.polling import until
 
 from perdure import App, Client, Embedded, Service, awakeable, step
@@ -79,8 +78,7 @@ def _write(folder: Path, body: str, arguments: str = "item: str", reserved: str 
 
 
 def _check(program: Path, *options: str) -> tuple[int, str]:
-    command = [sys.executable, "-m", "perdure", "check", f"{program}:app", *options]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    done = run_perdure("check", f"{program}:app", *options, code=None)
     return done.returncode, done.stdout + done.stderr
 
 

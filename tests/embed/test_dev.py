@@ -16,6 +16,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
@@ -209,8 +210,7 @@ def test_compiled_module_is_kept_until_its_file_changes(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_missing_program_is_named(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "perdure", "dev", "tex.py"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    done = run_perdure("dev", "tex.py", cwd=tmp_path, code=None)
     assert (done.returncode, done.stderr.strip()) == (1, "tex.py doesn't exist")
 
 
@@ -251,9 +251,8 @@ def test_used_port_is_named_with_the_option_for_another(tmp_path: Path) -> None:
     (tmp_path / "texts.py").write_text(_PROGRAM.format(version=1, seconds=0))
     with socket.create_server(("127.0.0.1", 0)) as used:
         address = f"127.0.0.1:{used.getsockname()[1]}"
-        command = [sys.executable, "-m", "perdure", "dev", "texts.py", "--ingress", address]
-        command += ["--admin", "127.0.0.1:0"]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+        addresses = ("--ingress", address, "--admin", "127.0.0.1:0")
+        done = run_perdure("dev", "texts.py", *addresses, cwd=tmp_path, code=None)
     assert done.returncode == 1
     assert address in done.stderr and "--ingress-address ADDRESS" in done.stderr
 

@@ -2,13 +2,12 @@
 
 import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from tests.sdk.connected_processes import Server, connected
 from tests.server.supervised import supervised
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.long
@@ -57,9 +56,8 @@ def hashes(server: Server) -> list[object]:
 
 
 def check(program: Path, server: Server, seed: str) -> str:
-    command = [sys.executable, "-m", "perdure", "check", str(program), "--server", server.admin_url]
-    variables = {**os.environ, "PYTHONHASHSEED": seed}
-    result = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=90)
+    words = ("check", program, "--server", server.admin_url)
+    result = run_perdure(*words, environment={"PYTHONHASHSEED": seed}, code=None)
     assert result.returncode == 1, result
     return result.stdout
 

@@ -3,7 +3,6 @@
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 from tests.sdk.connected_processes import Server, ledger, write_program
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 from tests.support.ports import free_ports
 
@@ -87,8 +87,7 @@ def test_calls_during_the_first_start_are_asked_to_repeat(tmp_path: Path) -> Non
 
 
 def test_processes_need_a_program() -> None:
-    command = [sys.executable, "-m", "perdure", "up", "--processes", "2"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_perdure("up", "--processes", "2", code=None)
     assert done.returncode == 2
     assert "perdure up shop.py" in done.stderr
 

@@ -21,6 +21,7 @@ from tests.server.supervised import (
     write,
 )
 from tests.support.base_installation import BASE_INSTALLATION
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 
 pytestmark = pytest.mark.slow
@@ -37,8 +38,7 @@ class Shop(Object):
 
 
 def perdure(folder: Path, *words: str, start=("-m", "perdure")) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, *start, *words]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=100)
+    return run_perdure(*words, cwd=folder, command=(sys.executable, *start), code=None)
 
 
 def reload(running: Supervised) -> subprocess.CompletedProcess[str]:

@@ -4,13 +4,13 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 from tests.sdk.connected_processes import ledger
 from tests.server.supervised import COMMANDS, PROGRAM, supervised, wait_until_gone
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 
 from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND
@@ -112,7 +112,6 @@ def test_metadata_member_ignores_modules_in_the_working_directory(tmp_path: Path
 
 @pytest.mark.parametrize("options", [(), ("--workers", "2")])
 def test_run_exits_if_the_program_cannot_start(tmp_path: Path, options: tuple[str, ...]) -> None:
-    command = [sys.executable, "-m", "perdure", "run", "no.py", "--connect", "unix:no", *options]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    done = run_perdure("run", "no.py", "--connect", "unix:no", *options, cwd=tmp_path, code=None)
     assert done.returncode == 1
     assert "no.py doesn't exist" in done.stderr and "Traceback" not in done.stderr

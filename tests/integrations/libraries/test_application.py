@@ -5,10 +5,7 @@ its work exactly once.
 """
 
 import asyncio
-import os
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +15,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from sentry_sdk.envelope import Envelope
 from tests.integrations.libraries.receiver import receiving
 from tests.support.calls import post_json, request
+from tests.support.command_line import run_perdure
 from tests.support.planted_text import files_with
 from tests.support.polling import until
 from tests.system.process.supervised import supervised
@@ -71,9 +69,8 @@ async def exercise(seen):
 
 def run_command(server, *words):
     """Runs the command line, which finds the server's local socket in its data directory."""
-    environment = os.environ | {"PERDURE_BASE_DIR": str(server.base_dir)}
-    command = [sys.executable, "-m", "perdure", *words]
-    return subprocess.check_output(command, cwd=server.base_dir, env=environment, text=True)
+    local = {"PERDURE_BASE_DIR": str(server.base_dir)}
+    return run_perdure(*words, cwd=server.base_dir, environment=local).stdout
 
 
 def read_events(receiver):

@@ -8,6 +8,7 @@ from urllib.error import HTTPError
 
 import pytest
 from tests.sdk.connected_processes import Server, server, worker_on_host
+from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 
@@ -85,9 +86,9 @@ def test_invocations_wait_for_their_host_until_they_are_moved(
 def test_all_invocations_of_a_host_can_be_moved(tmp_path: Path, program: Path) -> None:
     with server(tmp_path / "data") as node, worker_on_host(program, node, "one"):
         ids = {start_suspended(node), start_suspended(node)}
-        command = [sys.executable, "-m", "perdure", "invocations", "move", "--yes", "--json"]
-        command += ["--from", "one", "--to", "two", "--admin-url", node.admin_url]
-        assert set(json.loads(subprocess.check_output(command))["succeeded"]) == ids
+        move = ("invocations", "move", "--yes", "--json", "--from", "one", "--to", "two")
+        output = run_perdure(*move, "--admin-url", node.admin_url).stdout
+        assert set(json.loads(output)["succeeded"]) == ids
         listed = node.admin("GET", "perdure/invocations")["invocations"]
         assert [each["sticky_host"] for each in listed] == ["two", "two"]
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.base_installation import BASE_INSTALLATION
+from tests.support.command_line import run_perdure
 from tests.support.polling import until
 from tests.support.ports import free_port
 
@@ -195,9 +196,7 @@ def test_base_installation_names_what_other_commands_need() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_program_that_cannot_start(tmp_path: Path, workers: str) -> None:
-    command = [sys.executable, "-m", "perdure", "run", str(tmp_path / "no.py"), "--port", "0"]
-    command += ["--workers", workers]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_perdure("run", tmp_path / "no.py", "--port", "0", "--workers", workers, code=None)
     assert done.returncode == 1
     assert f"error: {tmp_path}/no.py doesn't exist" in done.stderr
     assert "Traceback" not in done.stderr

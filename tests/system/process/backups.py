@@ -1,13 +1,10 @@
 """Creates snapshots from the command line, and checks that a restore has lost no work."""
 
 import asyncio
-import os
-import subprocess
-import sys
 import time
 
 from tests.support.calls import post_json, request
-from tests.support.child_process import ROOT
+from tests.support.command_line import run_perdure
 from tests.support.polling import DEADLINE_SECONDS, until
 from tests.support.server_process import ServerProcess
 from tests.system.process.driver import CrashRun, Submission
@@ -20,17 +17,7 @@ UNFINISHED = "scheduled,pending,ready,running,backing-off,suspended,paused"
 
 def perdure(*arguments: str, environment: dict[str, str] | None = None) -> str:
     """Runs the command and returns its output."""
-    done = subprocess.run(
-        [sys.executable, "-m", "perdure", *arguments],
-        cwd=ROOT,
-        env={**os.environ, **(environment or {})},
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_SECONDS,
-        check=False,
-    )
-    assert done.returncode == 0, (arguments, done.stdout, done.stderr)
-    return done.stdout
+    return run_perdure(*arguments, environment=environment).stdout
 
 
 async def create_cluster_snapshots(admin_port: int) -> dict:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import subprocess
 import sys
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
@@ -10,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.calls import NoResponse, request
-from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.cluster import Cluster, ClusterNode
+from tests.support.command_line import run_perdure
 from tests.support.polling import until
 from tests.support.ports import free_port
 from tests.system.process.two_zones import COUNTER_PROGRAM, TwoZones
@@ -98,14 +98,10 @@ async def _wait_for_replicas(node: ClusterNode) -> None:
 
 async def run_on(node: ClusterNode, command: str) -> tuple[int, Any, str]:
     """Runs a command on a node's machine, without a key. Returns exit code, JSON and messages."""
+    words = (*command.split(), "--json")
+    local = {**node.environment, "PERDURE_BASE_DIR": str(node.base_dir)}
     done = await asyncio.to_thread(
-        subprocess.run,
-        [sys.executable, "-m", "perdure", *command.split(), "--json"],
-        cwd=ROOT,
-        env={**clean_environment(), **node.environment, "PERDURE_BASE_DIR": str(node.base_dir)},
-        capture_output=True,
-        text=True,
-        timeout=2 * SECONDS,
+        run_perdure, *words, environment=local, code=None, timeout=2 * SECONDS
     )
     return done.returncode, json.loads(done.stdout or "null"), done.stderr
 

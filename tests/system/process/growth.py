@@ -9,7 +9,6 @@ import asyncio
 import json
 import shutil
 import signal
-import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -17,8 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.calls import NoResponse, request
-from tests.support.child_process import ROOT, ProcessFailed, clean_environment, wait_listening
+from tests.support.child_process import ProcessFailed, wait_listening
 from tests.support.cluster import Cluster, ClusterNode
+from tests.support.command_line import run_perdure
 from tests.support.polling import until
 from tests.system.process.cluster_run import ClusterRun
 from tests.system.process.driver import RunOptions
@@ -251,15 +251,9 @@ class Growth:
 
     async def _run_perdure(self, *arguments: str) -> None:
         """Runs a perdure command with the settings of the first node."""
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "perdure", *arguments),
-            cwd=ROOT,
-            env={**clean_environment(), **self._servers.first.environment},
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-        )
-        output, _ = await process.communicate()
-        self._run.expect(process.returncode == 0, f"{arguments} gave {output.decode()}")
+        settings = self._servers.first.environment
+        done = await asyncio.to_thread(run_perdure, *arguments, environment=settings, code=None)
+        self._run.expect(done.returncode == 0, f"{arguments} gave {done.stdout}{done.stderr}")
 
 
 def row_of(seen: Any, name: str) -> Any:

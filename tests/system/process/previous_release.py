@@ -2,11 +2,11 @@
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from tests.support.child_process import ROOT
+from tests.support.command_line import PERDURE
 
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 
@@ -18,7 +18,7 @@ RELEASE_COMMITS = {
     "0.11.0": "b3558707",
 }
 PREVIOUS_RELEASE = list(RELEASE_COMMITS)[-1]
-CURRENT = (sys.executable, "-m", "perdure")
+CURRENT = PERDURE
 
 
 @pytest.fixture(scope="module")
@@ -31,6 +31,12 @@ def previous(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 def older(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """The command of a release with the previous apply version, which an upgrade hold needs."""
     return _extract(VERSIONS[APPLY_VERSION - 1], tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def distant(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """The command of the oldest release from which the manual says that skipping is tested."""
+    return _extract("0.9.0", tmp_path_factory)
 
 
 def extract_release(release: str, folder: Path) -> tuple[str, ...] | None:

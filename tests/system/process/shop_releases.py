@@ -7,8 +7,6 @@ effects are written to a ledger, which outlives the releases.
 import ast
 import json
 import re
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,8 +16,9 @@ from textwrap import dedent
 from typing import Any
 
 from tests.sdk.connected_processes import Server
-from tests.support.child_process import ChildProcess, clean_environment
-from tests.support.polling import DEADLINE_SECONDS, wait_for
+from tests.support.child_process import ChildProcess
+from tests.support.command_line import PERDURE, run_perdure
+from tests.support.polling import wait_for
 
 FIRST_RELEASE = """
 import os
@@ -97,7 +96,6 @@ from perdure.django.handlers import app
 # Each release finishes one order of every earlier release, and some must still be waiting at the
 # end of the year.
 _ORDERS_PER_RELEASE = 13
-_PERDURE = (sys.executable, "-m", "perdure")
 
 
 @dataclass
@@ -205,20 +203,14 @@ class Shop:
         return folder
 
     def _check(self, *options: str, exit_code: int = 0) -> str:
-        result = subprocess.run(
-            [*_PERDURE, "check", self.file, "--server", self._server.admin_url, *options],
-            cwd=self._build(),
-            env=clean_environment() | self._variables,
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_SECONDS,
-        )
+        words = ("check", self.file, "--server", self._server.admin_url, *options)
+        result = run_perdure(*words, cwd=self._build(), environment=self._variables, code=None)
         print(result.stdout, result.stderr)  # pytest shows this if the test fails
         assert result.returncode == exit_code
         return result.stdout
 
     def _replace_worker(self, name: str, options: tuple[str, ...]) -> None:
-        command = [*_PERDURE, "run", self.file, "--connect", self._server.ingress_url, *options]
+        command = [*PERDURE, "run", self.file, "--connect", self._server.ingress_url, *options]
         worker = ChildProcess(command, self._variables, self._folder / f"{name}.log", self._build())
         self._workers.append(worker)
         worker.start()

@@ -5,17 +5,15 @@ defined.
 """
 
 import asyncio
-import os
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.support.calls import request
-from tests.support.child_process import ROOT, ManagedProcess
+from tests.support.child_process import ManagedProcess
 from tests.support.cluster import Cluster
+from tests.support.command_line import run_perdure
 from tests.system.process.commands import perdure
 from tests.system.process.etcd_cluster import EtcdCluster
 
@@ -69,14 +67,8 @@ def metadata_moves_to_etcd(cluster: EtcdCluster, tmp_path: Path) -> None:
         assert code == 0, output
         for node in servers.nodes:
             node.kill()
-        done = subprocess.run(
-            [sys.executable, "-m", "perdure", "metadata", "restore", str(file), "--yes"],
-            cwd=ROOT,
-            env={**os.environ, **cluster.settings},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        words = ("metadata", "restore", file, "--yes")
+        done = run_perdure(*words, environment=cluster.settings, code=None)
         assert done.returncode == 0, done.stderr
         asyncio.run(continue_with_etcd())
     finally:

@@ -6,19 +6,17 @@ the automatically pinned set, and the new key alone restores the newest one.
 
 import asyncio
 import json
-import os
-import subprocess
-import sys
 from base64 import b64encode
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.support.calls import request
-from tests.support.child_process import ROOT
 from tests.support.cluster import Cluster
-from tests.support.polling import DEADLINE_SECONDS, until
+from tests.support.command_line import PERDURE, run_perdure
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import create_snapshots
 from tests.system.process.cluster_run import ClusterRun
@@ -31,7 +29,6 @@ __all__ = ["previous"]
 
 pytestmark = pytest.mark.long
 
-_CURRENT = (sys.executable, "-m", "perdure")
 _OLD_KEY, _NEW_KEY = (b64encode(bytes([number]) * 32) for number in (1, 2))
 _ERASE = ("erase", "--label", "customer=1", "--compact", "--yes")
 
@@ -63,19 +60,12 @@ class Operator:
         self.settings = {k: v for k, v in nodes[0].environment.items() if "SNAPSHOTS" in k}
 
     async def command(
-        self, *arguments: str, code: int = 0, release: Sequence[str] = _CURRENT
+        self, *arguments: str, code: int = 0, release: Sequence[str] = PERDURE
     ) -> Any:
         """Returns the command's JSON output. ``code``: the expected exit code."""
         admin = {"PERDURE_ADMIN_URL": f"http://127.0.0.1:{self.nodes[-1].admin_port}"}
-        done = await asyncio.to_thread(
-            subprocess.run,
-            [*release, *arguments, "--json"],
-            cwd=ROOT,
-            env=os.environ | self.settings | admin,
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_SECONDS,
-        )
+        run = partial(run_perdure, command=release, environment=self.settings | admin, code=None)
+        done = await asyncio.to_thread(run, *arguments, "--json")
         assert done.returncode == code, (arguments, done.stdout, done.stderr)
         return json.loads(done.stdout)
 
@@ -115,11 +105,11 @@ class Rotation(Operator):
         await self.back_up()
         self.before_upgrade = [each.invocation for each in self.load.submissions if each.invocation]
         requested = await create_snapshots(self.nodes[0])
-        await self.restart_all(_CURRENT, _OLD_KEY, _NEW_KEY)
+        await self.restart_all(PERDURE, _OLD_KEY, _NEW_KEY)
         await self.back_up(2)
         kept = (await self.command("snapshots", "pin"))["name"]
 
-        await self.restart_all(_CURRENT, _NEW_KEY, _OLD_KEY)
+        await self.restart_all(PERDURE, _NEW_KEY, _OLD_KEY)
         await self.back_up(2)
         # Each new controller takes a set, so either step of the upgrade can follow a later one.
         pins = await self.pins()
@@ -135,7 +125,7 @@ class Rotation(Operator):
 
         await self._erase(kept)
         assert not await self._old_key_users()
-        await self.restart_all(_CURRENT, _NEW_KEY)
+        await self.restart_all(PERDURE, _NEW_KEY)
         await self.back_up()
 
     async def _old_key_users(self) -> list[str]:
@@ -203,7 +193,7 @@ class RollbackInPlace(Operator):
     async def run(self) -> None:
         last = await self.back_up()
         self.nodes[0].environment["PERDURE_HOLD_UPGRADE"] = "true"
-        await self.restart_all(_CURRENT, _OLD_KEY)
+        await self.restart_all(PERDURE, _OLD_KEY)
         await self.back_up()
         del self.nodes[0].environment["PERDURE_HOLD_UPGRADE"]
         await self.restart_all(self.old, _OLD_KEY)

@@ -11,15 +11,15 @@ The test passes five minutes later, when the longest timer is due.
 import asyncio
 import os
 import shutil
-import subprocess
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
 from tests.support.calls import post_json, request
-from tests.support.child_process import ROOT, ManagedProcess, clean_environment, wait_listening
+from tests.support.child_process import ManagedProcess, wait_listening
 from tests.support.cluster import Cluster
+from tests.support.command_line import run_perdure
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.server_process import ServerProcess
@@ -144,11 +144,8 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         await server.wait_healthy()
         server.terminate()
         server.environment.update(cluster_settings(folder))
-        subprocess.run(  # noqa: ASYNC221 (nothing else runs)
-            [*server.command[:3], "cluster", "promote", "--base-dir", str(server.base_dir)],
-            cwd=ROOT,
-            env={**clean_environment(), **server.environment, "PERDURE_NODE_NAME": "n1"},
-            check=True,
+        run_perdure(
+            "cluster", "promote", "--base-dir", server.base_dir, environment=server.environment
         )
         server.start()
         await server.wait_healthy()

@@ -1,11 +1,10 @@
 """A successful invocation that wasn't deterministic says so wherever an operator looks."""
 
 import re
-import subprocess
-import sys
 from urllib.request import urlopen
 
 import pytest
+from tests.support.command_line import run_perdure
 from tests.system.ui.conftest import PICTURES, Visitor
 from tests.system.ui.running_shop import RunningShop
 
@@ -35,8 +34,7 @@ def test_page_shows_the_line_and_the_usual_cause(visitor: Visitor, invocation: s
 
 
 def test_command_line_shows_them_too(running, invocation: str) -> None:
-    command = [sys.executable, "-m", "perdure", "invocations", "describe", invocation]
-    text = subprocess.check_output([*command, "--admin-url", running.url], text=True)
+    text = run_perdure("invocations", "describe", invocation, "--admin-url", running.url).stdout
     assert re.search(r"not deterministic .*references.py:\d+ .*different arguments", text)
 
 

@@ -1,11 +1,10 @@
 """A successful invocation that has skipped a refund stands out wherever an operator looks."""
 
 import re
-import subprocess
-import sys
 from urllib.request import urlopen
 
 import pytest
+from tests.support.command_line import run_perdure
 from tests.system.ui.conftest import PICTURES, Visitor
 from tests.system.ui.running_shop import RunningShop
 
@@ -35,8 +34,7 @@ def test_overview_leads_to_the_report(visitor: Visitor) -> None:
 
 def test_command_line_shows_the_flag_and_the_report(running) -> None:
     def invocations(*arguments: str) -> str:
-        command = [sys.executable, "-m", "perdure", "invocations", *arguments]
-        return subprocess.check_output([*command, "--admin-url", running.url], text=True)
+        return run_perdure("invocations", *arguments, "--admin-url", running.url).stdout
 
     _, row = invocations("list", "--saga", "incomplete").splitlines()
     assert re.search("succeeded .* saga incomplete", row)
