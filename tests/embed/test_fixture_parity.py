@@ -3,10 +3,7 @@
 Each scenario yields its observations. Intended differences are listed in docs/python/testing.md.
 """
 
-import json
 import re
-import subprocess
-import sys
 from contextlib import closing
 from functools import partial
 
@@ -14,6 +11,7 @@ import pytest
 from tests.embed import parity_program
 from tests.embed.parity_program import ORDER, SERVICES, TOO_LARGE, Async, Log, Sync
 from tests.support.polling import wait_for
+from tests.support.server_process import ServerProcess
 
 from perdure import Embedded, SyncClient, TerminalError
 from perdure.testing import Durable, Stuck
@@ -25,17 +23,13 @@ JSON = {"content-type": "application/json"}
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    command = [sys.executable, "-m", "perdure", "up", parity_program.__file__, "--json"]
-    command += [f"--base-dir={tmp_path_factory.mktemp('parity')}"]
-    command += [f"--{name}-address=127.0.0.1:0" for name in ("ingress", "admin", "bind")]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            ready = json.loads(process.stdout.readline())
-            with SyncClient(ready["ingress_url"], admin_url=ready["admin_url"]) as client:
-                wait_for(lambda: observe(client.call, Log("ready").read) == "[]")
-                yield client
-        finally:
-            process.terminate()
+    flags = (parity_program.__file__, "--json")
+    with ServerProcess(tmp_path_factory.mktemp("parity"), verb="up", flags=flags) as node:
+        node.start_and_read_line()
+        with SyncClient(node.ingress_url, admin_url=node.admin_url) as client:
+            wait_for(lambda: observe(client.call, Log("ready").read) == "[]")
+            yield client
+        node.stop()
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,5 @@
 """Runs a program in one supervised worker, under ``perdure up`` or ``perdure run --connect``."""
 
-import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -8,6 +7,7 @@ from typing import Any
 
 from tests.support.calls import NoResponse, post_json, request
 from tests.support.child_process import ManagedProcess
+from tests.support.command_line import PERDURE
 from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 
@@ -71,22 +71,18 @@ async def supervised(
     """``command`` is "up" or "run". The program finds ``folder`` in the variable ``FOLDER``."""
     program = folder / "jobs.py"
     program.write_text(source)
-    server = ServerProcess(folder)
     variables = {"FOLDER": str(folder)}
-    server.environment |= {**variables, **(settings or {}), "PERDURE_LOG_LEVEL": "info"}
-    perdure = [sys.executable, "-m", "perdure", command, str(program)]
-    supervisor: ManagedProcess = server
+    settings = {**variables, **(settings or {}), "PERDURE_LOG_LEVEL": "info"}
     if command == "up":
-        server.command = [*perdure, "--processes", "1", "--base-dir", str(server.base_dir)]
+        flags = (str(program), "--processes", "1")
+        supervisor = server = ServerProcess(folder, verb="up", flags=flags, settings=settings)
     else:
-        connect = [*perdure, "--connect", f"http://127.0.0.1:{server.ingress_port}"]
+        server = ServerProcess(folder, settings=settings)
+        connect = [*PERDURE, command, str(program), "--connect", server.ingress_url]
         supervisor = ManagedProcess("worker", connect, folder / "worker.log", variables)
-    try:
+    with server, supervisor:
         server.start()
         await server.wait_healthy()
         if supervisor is not server:
             supervisor.start()
         yield Supervised(server, supervisor)
-    finally:
-        supervisor.close()
-        server.close()

@@ -23,15 +23,9 @@ class WorkersProcess(ServerProcess):
     """The supervisor and its workers. The workers' own ports start at ``base``."""
 
     def __init__(self, folder: Path, count: int, base: int) -> None:
-        super().__init__(folder)
+        super().__init__(folder, verb="up", flags=("--workers", str(count)))
         self.count = count
         self.own_ports = [base + number * PORTS_PER_ENGINE_PROCESS for number in range(count)]
-        at = self.command.index("server")
-        self.command = [
-            *self.command[:at],
-            "up",
-            *("--workers", str(count), "--base-dir", str(self.base_dir)),
-        ]
         self.environment |= {
             "PERDURE_BIND_ADDRESS": f"127.0.0.1:{base}",
             "PERDURE_CLUSTER__BIND_ADDRESS": f"127.0.0.1:{base + 1}",
