@@ -264,7 +264,7 @@ soak: $(if $(URLS),$(SERVER),install $(GROUP)-chaos)
 
 ## Send a million HTTP streams through one client and server.
 soak-http: install
-	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/web -k soak
+	SOAK_STREAMS=1000000 $(PYTEST_UNLIMITED) tests/repository/benchmarks/test_soak_http.py
 
 ## Test deploy/compose.yaml under load: crashes, an upgrade and a restore.
 ## Options: COMPOSE=podman-compose FROM= KEEP=1

@@ -67,9 +67,17 @@ _LONG_PARTS = {
         "*/integrations/*",
         "examples/*",
     ],
-    Suite.LONG_CONFORMANCE: ["tests/compatibility/*", "tests/proto/*", "tests/web/*"],
+    Suite.LONG_CONFORMANCE: [
+        "tests/compatibility/*",
+        "tests/proto/*",
+        "tests/web/*",
+        "*/test_soak_http.py",
+    ],
     Suite.LONG_INTERFACES: ["tests/admin/*", "tests/cli/*"],
-    Suite.LONG_DEPLOY: ["tests/server/*", "tests/repository/*", "*/containers/*", "*/wheel/*"],
+    Suite.LONG_DEPLOY: [
+        *("tests/server/*", "tests/repository/test_*", "*/containers/*", "*/wheel/*"),
+        *("*/benchmarks/test_loads.py", "*/benchmarks/test_stalls.py"),
+    ],
     Suite.LONG_BACKUP: [
         *("*snapshot*", "*restore*", "*split*", "*upgrade*", "*releases*"),
         *("*object_store*", "*lost_disk*"),
