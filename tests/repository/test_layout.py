@@ -100,6 +100,23 @@ def test_import_cycles_are_exactly_those_listed() -> None:
     }
 
 
+def test_imports_lead_from_benchmarks_to_tests_to_their_support() -> None:
+    def is_allowed(path: Path, module: str) -> bool:
+        match module.split("."):
+            case ["bench", *_]:
+                return path.is_relative_to(ROOT / "tests/repository/benchmarks")
+            case ["tests", folder, *_] if folder != "support":
+                return not path.is_relative_to(ROOT / "tests/support")
+        return True
+
+    assert [
+        f"{path.relative_to(ROOT)} imports {module}"
+        for path in python_files("tests")
+        for module in sorted(outline(path).imports)
+        if not is_allowed(path, module)
+    ] == []
+
+
 def _read_import_graph() -> dict[str, set[str]]:
     """Maps each module to those that it imports, except ``perdure``, which only exports names."""
     imports = {}
