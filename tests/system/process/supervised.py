@@ -75,7 +75,10 @@ async def supervised(
     settings = {**variables, **(settings or {}), "PERDURE_LOG_LEVEL": "info"}
     if command == "up":
         flags = (str(program), "--processes", "1")
-        supervisor = server = ServerProcess(folder, verb="up", flags=flags, settings=settings)
+        # Under the default name, commands find the server's socket from its base directory alone.
+        supervisor = server = ServerProcess(
+            folder, verb="up", flags=flags, settings=settings, node_name="node-1"
+        )
     else:
         server = ServerProcess(folder, settings=settings)
         connect = [*PERDURE, command, str(program), "--connect", server.ingress_url]
