@@ -57,6 +57,8 @@ WAL_GROUP_BYTES_MAX = 4 * MIB
 # --- Disk space ---------------------------------------------------------------------------------
 # Fixed part of the disk reserve. The log gets a full-size file only if the reserve stays free.
 DISK_FREE_BYTES_MIN = 64 * MIB
+# A snapshot set leaves this much free above the reserve, for the writes between its checks.
+COPY_MARGIN_BYTES = 16 * MIB
 # Size of the ballast file that is deleted when the disk is full. The freed space allows the tables
 # to be flushed, which in turn frees log files.
 DISK_RESERVE_BYTES = 16 * MIB

@@ -10,7 +10,7 @@ import msgspec
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import DiskFull
-from perdure.core.limits import DISK_CHECK_INTERVAL_MS, MIB
+from perdure.core.limits import COPY_MARGIN_BYTES, DISK_CHECK_INTERVAL_MS, MIB
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.commands import (
@@ -29,7 +29,6 @@ from perdure.node.partition.gateway import LocalPartition
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.compactor import CompactionPorts, Compactor, CompactorStatistics
 from perdure.node.runtime.recovery import StoragePorts
-from perdure.node.snapshots.status import space_for_sets
 from perdure.storage.compaction import Usage
 
 log = logger("node")
@@ -208,3 +207,13 @@ def is_new_work(command: Command) -> bool:
             return not (has_handlers or command.extensions)
         case _:
             return False
+
+
+def space_for_sets(table_sizes: Sequence[int]) -> int:
+    """Returns the room that snapshot sets need above the reserve, given partitions' live data.
+
+    A set needs room to copy the largest partition. The rest lets the other partitions grow while
+    they are pinned, and gives the operator time to act before sets fail.
+    """
+    total, largest = sum(table_sizes), max(table_sizes, default=0)
+    return max(total // 4, largest + total // 8) + 2 * COPY_MARGIN_BYTES

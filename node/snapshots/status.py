@@ -3,17 +3,11 @@
 The admin API imports this module instead of the scheduler, which a node loads only if it needs one.
 """
 
-from collections.abc import Sequence
-
 import msgspec
-
-from perdure.core.limits import MIB
 
 NO_DESTINATION = "no destination is set: set snapshots.destination and restart the node"
 # The status recognizes this failure by its text, which may come from a node of another release.
 NO_DISK_SPACE = "there is not enough disk space to copy the tables"
-# A set leaves at least this much free above the disk reserve, for the writes between its checks.
-COPY_MARGIN_BYTES = 16 * MIB
 
 
 class BackupStatistics(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,13 +53,3 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
     backup: BackupStatistics | None = None
     # None while a single node's continuous backup is active.
     periodic: PeriodicStatistics | None = None
-
-
-def space_for_sets(table_sizes: Sequence[int]) -> int:
-    """Returns how much should be free above the disk reserve, given each partition's live data.
-
-    A set needs room to copy the largest partition. The rest lets the other partitions grow while
-    they are pinned, and gives the operator time to act before sets fail.
-    """
-    total, largest = sum(table_sizes), max(table_sizes, default=0)
-    return max(total // 4, largest + total // 8) + 2 * COPY_MARGIN_BYTES

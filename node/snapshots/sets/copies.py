@@ -17,11 +17,11 @@ import msgspec
 
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.executor import Executor, run_in_executor, submit_to_executor
-from perdure.core.limits import MIB
+from perdure.core.limits import COPY_MARGIN_BYTES, MIB
 from perdure.core.timer import Timer
 from perdure.node.snapshots.formats.table_backup import TableImage
 from perdure.node.snapshots.sets.consistent_cut import HeldPartition
-from perdure.node.snapshots.status import COPY_MARGIN_BYTES, NO_DISK_SPACE
+from perdure.node.snapshots.status import NO_DISK_SPACE
 
 # How often a set checks its room. A node also checks after each flush.
 COPY_CHECK_MS = 250

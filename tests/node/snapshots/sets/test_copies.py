@@ -11,9 +11,9 @@ from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulation.harness.environment.limited_disk import TABLE_BYTES, LimitedDisk
 
 from perdure.core.errors import SnapshotsUnavailable
-from perdure.core.limits import MIB
+from perdure.core.limits import COPY_MARGIN_BYTES, MIB
+from perdure.node.runtime.disk_space import space_for_sets
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
-from perdure.node.snapshots.status import COPY_MARGIN_BYTES, space_for_sets
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_store import LmdbStore
 
