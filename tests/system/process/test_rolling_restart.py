@@ -270,16 +270,19 @@ def test_stopping_nodes_take_over_from_a_node_that_exits_first(tmp_path: Path) -
             # These keys cover all three partitions.
             orders = [tmp_path / f"order-{key}" for key in range(16)]
             calls = [
-                await _begin_call(others[key % 2], order, f"/Invoice/{key}/settle")
+                await _begin_call(others[0], order, f"/Invoice/{key}/settle")
                 for key, order in enumerate(orders)
             ]
+            # A node exits once its callers are served. This call keeps the quorum until the end.
+            held = await _begin_call(others[1], tmp_path / "held", "/Invoice/held/settle")
             for node in others:
                 node.signal(signal.SIGTERM)
-            await asyncio.gather(*map(_outlast_workers, others, calls))
+            await asyncio.gather(*map(_outlast_workers, others, (calls[0], held)))
             first.signal(signal.SIGTERM)
             assert await asyncio.to_thread(first.wait_exit) == 0
             for order in orders:
                 order.touch()
             assert [(await call).json() for call in calls] == ["settled"] * len(calls)
+            held.cancel()
 
     asyncio.run(scenario())
