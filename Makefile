@@ -284,6 +284,11 @@ kubernetes: install
 bench: install
 	$(BIN)/python -m bench $(if $(QUICK),--quick) $(BENCH)
 
+## Compare perdure with Restate's server, with confidence intervals, and judge
+## the targets. Example: BENCH="--rounds 15"
+bench-compare: install
+	$(BIN)/python -m bench.compare $(BENCH)
+
 ## Measure latency between zones and capacity by number of nodes. Needs root.
 ## Example: BENCH="pause --trials 5"
 bench-cluster: install

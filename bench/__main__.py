@@ -7,7 +7,6 @@ the machine's speed changes between runs.
 import argparse
 import json
 import os
-import platform
 import signal
 import subprocess
 import sys
@@ -16,20 +15,17 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-import perdure
 from bench import report, sandbox
-from bench.machine import describe_machine
 from bench.processes import ROOT, SystemUnavailable
 from bench.profile import profile
 from bench.results import Results
-from bench.rounds import Rounds, say
+from bench.rounds import Rounds, describe_run, install_systems, say
 from bench.sizes import FULL, QUICK, Sizes
 from bench.systems import SYSTEMS
-from bench.systems.restate_sdk import Reference, reference_version
+from bench.systems.restate_sdk import Reference
 from bench.volume.device import check_available
 from bench.workloads import WORKLOADS
 
-RESULTS = ROOT / "bench" / "results"
 _VOLUME = "volume"
 _OUTSIDE = "outside.json"
 """In the work folder: the fields of ``Results`` that are known before the sandbox is entered."""
@@ -44,7 +40,7 @@ def main() -> int:
         return 0
     if sandbox.is_inside():
         return _inside(options, Path(sandbox.work_folder()))
-    missing = _install(_systems(options))
+    missing = install_systems(_systems(options))
     failures = list[str]()
     volume = _measure_volume(options, missing, failures) if _VOLUME in options.only else ""
     with tempfile.TemporaryDirectory(prefix="bench-") as work:
@@ -89,18 +85,6 @@ def _systems(options: argparse.Namespace) -> list[str]:
     return options.systems or usual
 
 
-def _install(names: list[str]) -> dict[str, str]:
-    """Installs what the systems need. Returns those that can't run here, with the reasons."""
-    missing: dict[str, str] = {}
-    for name in names:
-        try:
-            SYSTEMS[name].install()
-        except SystemUnavailable as reason:
-            missing[name] = str(reason)
-            say(f"SKIPPED {name}: {reason}")
-    return missing
-
-
 def _measure_volume(
     options: argparse.Namespace, missing: dict[str, str], failures: list[str]
 ) -> str:
@@ -139,8 +123,8 @@ def _sizes(options: argparse.Namespace) -> Sizes:
 def _inside(options: argparse.Namespace, work: Path) -> int:
     outside = json.loads((work / _OUTSIDE).read_text())
     systems = [name for name in _systems(options) if name not in outside["missing"]]
-    results = Results(_about(systems), _sizes(options), systems, **outside)
-    folder = report.PUBLISHED if options.publish else RESULTS / time.strftime("%Y-%m-%dT%H-%M-%S")
+    results = Results(describe_run(systems), _sizes(options), systems, **outside)
+    folder = report.PUBLISHED if options.publish else report.make_folder()
     rounds = Rounds(results, options.only, work, lambda: report.write(results, folder))
     started = time.perf_counter()
     try:
@@ -156,20 +140,6 @@ def _inside(options: argparse.Namespace, work: Path) -> int:
         text = report.write(results, folder)
         print(f"{text}\n{folder / 'results.md'}")
     return 1 if results.failures else 0
-
-
-def _about(systems: list[str]) -> dict[str, str]:
-    described = ["git", "describe", "--always", "--dirty"]
-    commit = subprocess.run(described, cwd=ROOT, capture_output=True, text=True).stdout.strip()
-    has_reference = any(issubclass(SYSTEMS[name], Reference) for name in systems)
-    return {
-        "perdure": f"{perdure.__version__} ({commit or 'no commit'})",
-        **({"Restate's server": reference_version()} if has_reference else {}),
-        "machine": describe_machine(),
-        "python": platform.python_version(),
-        "date": time.strftime("%Y-%m-%d %H:%M"),
-        "network": "private" if sandbox.is_inside() else "the machine's",
-    }
 
 
 if __name__ == "__main__":

@@ -22,8 +22,9 @@ from functools import partial
 from pathlib import Path
 from statistics import mean, median
 
+from bench.intervals import estimate_median
 from bench.loadgen import Generator, Load, Outcome
-from bench.paired_turns import summarize
+from bench.paired_turns import format_change
 from bench.processes import ROOT, BenchFailed, Process
 from bench.systems.base import System
 from bench.systems.restate_sdk import PerdurePlain, PerdureUp, write_bytecode
@@ -82,8 +83,8 @@ def main() -> None:
     unit = "calls/s" if options.measure == "rate" else "ms"
     for name in pairs[0][0]:
         before, after = (median(pair[side][name] for pair in pairs) for side in (0, 1))
-        change = summarize([new[name] / old[name] - 1 for old, new in pairs])
-        print(f"{name:<44}{before:9.3f} → {after:9.3f} {unit}  {change}")
+        change = estimate_median([new[name] / old[name] - 1 for old, new in pairs])
+        print(f"{name:<44}{before:9.3f} → {after:9.3f} {unit}  {format_change(change)}")
 
 
 def _parse() -> argparse.Namespace:

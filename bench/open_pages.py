@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bench.hotpath import CountedNode, record_calls
 from bench.open_overviews import open_overviews
-from bench.paired_turns import add_options, compare_turns
+from bench.paired_turns import add_options, compare_turns, format_change
 
 _COUNTED_SECONDS = 20.0
 _CALLS_PER_SECOND = 20
@@ -35,8 +35,8 @@ def main() -> None:
             options,
         )
     print(f"{options.pages} open pages change, with 95 % confidence:")
-    print(f"  median latency by {found.latency}")
-    print(f"  CPU time per call by {found.cpu}")
+    print(f"  median latency by {format_change(found.latency)}")
+    print(f"  CPU time per call by {format_change(found.cpu)}")
 
 
 def _count_calls(folder: Path, pages: int) -> None:

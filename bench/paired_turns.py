@@ -8,18 +8,16 @@ import argparse
 import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from math import sqrt
 from pathlib import Path
-from statistics import median
 from typing import NamedTuple
 
+from bench.intervals import Interval, estimate_median
 from bench.loadgen import Generator, Load
 from bench.processes import BenchFailed
 from bench.systems.restate_sdk import Perdure
 
 _WARM_UP_SECONDS = 5.0
 _NS_PER_MS = 1_000_000
-_NORMAL_95 = 1.96  # standard deviations around the mean
 
 
 class _Turn(NamedTuple):
@@ -29,22 +27,11 @@ class _Turn(NamedTuple):
     latency_ms: float
 
 
-class Change(NamedTuple):
-    """A median relative change, and its confidence interval of 95 %."""
-
-    middle: float
-    low: float
-    high: float
-
-    def __str__(self) -> str:
-        return f"{self.middle:+.1%} ({self.low:+.1%} to {self.high:+.1%})"
-
-
 class Changes(NamedTuple):
-    """What a condition changes."""
+    """The relative changes that a condition causes."""
 
-    cpu: Change
-    latency: Change
+    cpu: Interval
+    latency: Interval
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -84,8 +71,8 @@ def compare_turns(
         system.stop()
         generator.close()
     return Changes(
-        summarize([having.cpu_ms / without.cpu_ms - 1 for without, having in pairs]),
-        summarize([having.latency_ms / without.latency_ms - 1 for without, having in pairs]),
+        estimate_median([having.cpu_ms / without.cpu_ms - 1 for without, having in pairs]),
+        estimate_median([having.latency_ms / without.latency_ms - 1 for without, having in pairs]),
     )
 
 
@@ -99,8 +86,5 @@ def _measure(system: Perdure, generator: Generator, load: Load) -> _Turn:
     return _Turn(cpu_ms, outcome.quantile_ms(0.5))
 
 
-def summarize(changes: list[float]) -> Change:
-    """Returns the median with its confidence interval, for which no distribution is assumed."""
-    ordered, count = sorted(changes), len(changes)
-    first = max(int((count - _NORMAL_95 * sqrt(count)) / 2), 0)
-    return Change(median(ordered), ordered[first], ordered[count - 1 - first])
+def format_change(change: Interval) -> str:
+    return f"{change.middle:+.1%} ({change.low:+.1%} to {change.high:+.1%})"

@@ -1,26 +1,26 @@
-"""Writes the report of a run: Markdown pages of results and targets, charts and JSON.
+"""Writes the report of a run: a Markdown page, charts and JSON.
 
-``python -m bench.report FOLDER`` writes a report again from its JSON, for example after you have
-changed a target in ``targets.py``.
+``python -m bench.report FOLDER`` writes a report again from its JSON.
 """
 
 import json
 import math
 import sys
+import time
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from statistics import median
 
 from bench import svg
+from bench.intervals import Interval
 from bench.processes import ROOT
 from bench.results import FLOORS, Results, floor_of
 from bench.sizes import Sizes
 from bench.systems import SYSTEMS
-from bench.targets import added_ms, median_ratio, sync_and_trip_ms, targets
 
 PUBLISHED = ROOT / "docs" / "benchmarks"
-PUBLISHED_TARGETS = ROOT / "bench" / "targets.md"
-"""Targets are for contributors, so they are published outside the manual."""
+_RESULTS = ROOT / "bench" / "results"
 
 _PAIRS = (
     ("perdure", "reference", "ratio"),
@@ -30,6 +30,9 @@ _PAIRS = (
 """System, the system it is compared with, and the title of the column with the ratio."""
 
 _GENERATOR_PERCENT_MAX = 80
+_EACH_STEP = "latency: each further step, ms"
+_SDK_STEP = "floor: SDK alone, each further step, ms"
+_SYNC, _ROUND_TRIP = "floor: fdatasync of 512 bytes, ms", "floor: HTTP/2 round trip, ms"
 
 _GROUPS = {
     "cpu": (
@@ -55,17 +58,30 @@ _GROUPS = {
 """Bar charts by name: title, unit, and their figures."""
 
 
-def write(results: Results, folder: Path) -> str:
-    """Writes the report into ``folder``. Returns the text of its pages."""
+def make_folder() -> Path:
+    """Creates a folder for the results of a run that starts now."""
+    folder = _RESULTS / time.strftime("%Y-%m-%dT%H-%M-%S")
     folder.mkdir(parents=True, exist_ok=True)
+    return folder
+
+
+def write(results: Results, folder: Path) -> str:
+    """Writes the report into ``folder``. Returns the text of its page."""
     charts = draw_charts(results)
     for name, chart in charts.items():
         (folder / f"{name}.svg").write_text(chart)
     text = page(results, list(charts))
     (folder / "results.md").write_text(text)
-    verdicts = targets_page(results)
-    is_published = folder.resolve() == PUBLISHED.resolve()
-    (PUBLISHED_TARGETS if is_published else folder / "targets.md").write_text(verdicts)
+    write_figures(results, folder / "results.json")
+    return text
+
+
+def read(folder: Path) -> Results:
+    """Returns the results that ``write`` has stored in a folder."""
+    return read_figures(folder / "results.json")
+
+
+def write_figures(results: Results, path: Path) -> None:
     record = {
         "about": results.about,
         "sizes": asdict(results.sizes),
@@ -76,24 +92,23 @@ def write(results: Results, folder: Path) -> str:
         "runs": results.runs,
         "latency_quantiles_ms": results.samples,
     }
-    (folder / "results.json").write_text(json.dumps(record, indent=1) + "\n")
-    return f"{text}\n{verdicts}"
+    path.write_text(json.dumps(record, indent=1) + "\n")
 
 
-def read(folder: Path) -> Results:
-    """Returns the results that ``write`` has stored in a folder."""
-    record = json.loads((folder / "results.json").read_text())
+def read_figures(path: Path) -> Results:
+    record = json.loads(path.read_text())
     sizes, samples = Sizes(**record.pop("sizes")), record.pop("latency_quantiles_ms")
     return Results(**record, sizes=sizes, samples=samples)
 
 
 def page(results: Results, charts: list[str]) -> str:
-    lines = _heading("Benchmark results", results)
+    lines = format_heading("Benchmark results", results)
     lines += [
         "",
         "Each figure is the median of several runs, with the range in brackets. `reference` is "
         "Restate's server, and ratios are computed within each round. A ratio below 1 is better "
-        "for time, memory and CPU, and a ratio above 1 is better for rates. `floor` is a lower "
+        "for time, memory and CPU, and a ratio above 1 is better for rates. A few runs can't "
+        "establish small differences, so use `make bench-compare` for those. `floor` is a lower "
         "bound: the cost of the machine and the SDK without a server. See "
         "bench/README.md for the method.",
         "",
@@ -119,21 +134,7 @@ def page(results: Results, charts: list[str]) -> str:
     )
 
 
-def targets_page(results: Results) -> str:
-    """Returns a page with the verdict on each target that the run measured."""
-    lines = [*_heading("Benchmark targets", results), ""]
-    lines.append(format_row(["", "target", "measured", ""]))
-    lines.append(format_row(["---", "---:", "---:", "---"]))
-    for target in targets(results):
-        if math.isnan(target.value):
-            continue
-        sign = "at most" if target.is_upper_bound else "at least"
-        bound = f"{sign} {format_figure(target.bound)} {target.unit}"
-        lines.append(format_row([target.what, bound, format_figure(target.value), target.verdict]))
-    return "\n".join([*lines, ""])
-
-
-def _heading(title: str, results: Results) -> list[str]:
+def format_heading(title: str, results: Results) -> list[str]:
     return [f"# {title}", "", *(f"{name}: {value}  " for name, value in results.about.items())]
 
 
@@ -165,9 +166,7 @@ def _table(results: Results, workload: str, keys: list[str]) -> list[str]:
     ]
     for key in keys:
         cells = [_cell(results.values(name, key)) for name in shown]
-        cells += [
-            format_figure(results.ratio(key, system, baseline)) for system, baseline, _ in pairs
-        ]
+        cells += [_cell(results.ratios(key, system, baseline)) for system, baseline, _ in pairs]
         lines.append(format_row([key.split(": ", 1)[1], *cells]))
     return [*lines, ""]
 
@@ -204,12 +203,15 @@ def _added_latency(results: Results) -> list[str]:
     head = ["", "added, ms", "one sync and one round trip, ms", "ratio"]
     rows: list[str] = []
     for name in _restate_systems(results):
-        added, floors = added_ms(results, name), sync_and_trip_ms(results, name)
-        known = [value for value in added if not math.isnan(value)]
-        if known:
-            times = median_ratio(added, floors)
-            floor = [value for value in floors if not math.isnan(value)]
-            rows.append(format_row([name, _cell(known), _cell(floor), format_figure(times)]))
+        rounds = zip(results.runs.get(name, []), results.runs.get(floor_of(name), []), strict=False)
+        pairs = [
+            (whole[_EACH_STEP] - floor[_SDK_STEP], floor[_SYNC] + floor[_ROUND_TRIP])
+            for whole, floor in rounds
+            if whole and floor and _EACH_STEP in whole
+        ]
+        if pairs:
+            columns = (*zip(*pairs, strict=True), [added / floor for added, floor in pairs])
+            rows.append(format_row([name, *map(_cell, columns)]))
     return [*lines, format_row(head), format_row(["---", *["---:"] * 3]), *rows, ""] if rows else []
 
 
@@ -229,8 +231,8 @@ def _throughput_shares(results: Results) -> list[str]:
     )
     lines.append(format_row(["---", *["---:"] * len(kinds)]))
     for name in _restate_systems(results):
-        shares = [results.ratio(_rate(*kind), name, floor_of(name)) for kind in kinds]
-        lines.append(format_row([name, *map(format_figure, shares)]))
+        shares = [results.ratios(_rate(*kind), name, floor_of(name)) for kind in kinds]
+        lines.append(format_row([name, *map(_cell, shares)]))
     return [*lines, ""]
 
 
@@ -303,13 +305,18 @@ def format_row(cells: list[str]) -> str:
     return "| " + " | ".join(cells) + " |"
 
 
-def _cell(values: list[float]) -> str:
+def _cell(values: Sequence[float]) -> str:
     if not values:
         return "-"
     if len(values) == 1:
         return f"{format_figure(values[0])} (1 run)"
     middle, low, high = map(format_figure, (median(values), min(values), max(values)))
     return f"{middle} [{low}, {high}]"
+
+
+def format_interval(interval: Interval) -> str:
+    middle, low, high = map(format_figure, interval)
+    return f"{middle} ({low} to {high})"
 
 
 def format_figure(value: float) -> str:

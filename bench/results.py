@@ -1,4 +1,4 @@
-"""The figures of a run, which ``report.py`` and ``targets.py`` read."""
+"""The figures of a run, by system and round."""
 
 import math
 from dataclasses import dataclass, field
@@ -56,13 +56,11 @@ class Results:
                 seen.update(dict.fromkeys(row or {}))
         return list(seen)
 
-    def ratio(self, key: str, system: str, baseline: str) -> float:
-        """Returns the median of the rounds' ratios, or nan. Within a round, the machine's speed
-        changes least."""
+    def ratios(self, key: str, system: str, baseline: str) -> list[float]:
+        """Returns each round's ratio. Within a round, the machine's speed changes least."""
         pairs = zip(self.runs.get(system, []), self.runs.get(baseline, []), strict=False)
-        ratios = [
+        return [
             figures[key] / baseline_figures[key]
             for figures, baseline_figures in pairs
             if figures and baseline_figures and key in figures and baseline_figures.get(key)
         ]
-        return median(ratios) if ratios else math.nan

@@ -1,6 +1,8 @@
 """The order of measurements: systems take turns, in another order each round."""
 
+import platform
 import shutil
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -10,12 +12,15 @@ from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
-from bench import workloads
+import perdure
+from bench import sandbox, workloads
 from bench.floor import measure_floor
 from bench.loadgen import Generator
-from bench.processes import BenchFailed
+from bench.machine import describe_machine
+from bench.processes import ROOT, BenchFailed, SystemUnavailable
 from bench.results import FLOORS, Results
 from bench.systems import SYSTEMS
+from bench.systems.restate_sdk import Reference, reference_version
 from bench.workloads import Session
 
 _FAILURES = (BenchFailed, OSError, ValueError, KeyError)
@@ -26,6 +31,33 @@ T = TypeVar("T")
 
 def say(text: str) -> None:
     print(f"[{time.strftime('%H:%M:%S')}] {text}", file=sys.stderr, flush=True)
+
+
+def install_systems(names: list[str]) -> dict[str, str]:
+    """Installs what the systems need. Returns those that can't run here, with the reasons."""
+    missing: dict[str, str] = {}
+    for name in names:
+        try:
+            SYSTEMS[name].install()
+        except SystemUnavailable as reason:
+            missing[name] = str(reason)
+            say(f"SKIPPED {name}: {reason}")
+    return missing
+
+
+def describe_run(systems: list[str]) -> dict[str, str]:
+    """Returns what a report says about the versions and the machine."""
+    described = ["git", "describe", "--always", "--dirty"]
+    commit = subprocess.run(described, cwd=ROOT, capture_output=True, text=True).stdout.strip()
+    has_reference = any(issubclass(SYSTEMS[name], Reference) for name in systems)
+    return {
+        "perdure": f"{perdure.__version__} ({commit or 'no commit'})",
+        **({"Restate's server": reference_version()} if has_reference else {}),
+        "machine": describe_machine(),
+        "python": platform.python_version(),
+        "date": time.strftime("%Y-%m-%d %H:%M"),
+        "network": "private" if sandbox.is_inside() else "the machine's",
+    }
 
 
 class Rounds:

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bench.open_overviews import open_overviews
-from bench.paired_turns import add_options, compare_turns
+from bench.paired_turns import add_options, compare_turns, format_change
 from bench.systems.restate_sdk import Perdure
 
 _CHANGE_MAX = 0.01
@@ -29,8 +29,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="unused-") as folder:
         found = compare_turns(Path(folder), _features, parser.parse_args())
     print("an open page, a schedule and a rule for another scope change, with 95 % confidence:")
-    print(f"  CPU time per call by {found.cpu} (at most {_CHANGE_MAX:+.0%})")
-    print(f"  median latency by {found.latency}")
+    print(f"  CPU time per call by {format_change(found.cpu)} (at most {_CHANGE_MAX:+.0%})")
+    print(f"  median latency by {format_change(found.latency)}")
     return int(found.cpu.low > _CHANGE_MAX)
 
 

@@ -63,6 +63,10 @@ def run_start(session: Session) -> None:
     figures["start: process to first result, s"] = system.wait_first_result()
     wait_idle(system)
     figures["start: memory idle, MB"] = system.memory_bytes() / 1e6
+    processes = (*system.measured, *system.services)
+    memory_bytes = sum(process.memory_bytes() for process in processes)
+    figures["start: memory idle with the service, MB"] = memory_bytes / 1e6
+    figures["start: processes"] = sum(len(process.tree()) for process in processes)
     for steps in (0, 3):
         clients = min(50, system.clients_max)
         session.timed("/Bench/steps", steps, clients, session.sizes.warm_seconds)
@@ -89,30 +93,33 @@ def run_latency(session: Session) -> None:
 
 
 def run_throughput(session: Session) -> None:
-    """Measures more and more clients, and the CPU time of an invocation with 50 of them."""
-    system = session.system
+    """Measures more and more clients."""
     for steps in (0, 3):
         for clients in session.sizes.clients:
-            if clients > system.clients_max:
-                break
-            before, service = system.cpu_seconds(), system.service_cpu_seconds()
-            seconds = session.sizes.load_seconds(clients)
-            outcome = session.timed("/Bench/steps", steps, clients, seconds)
-            cpu = (system.cpu_seconds() - before) / outcome.answered * 1e3
-            service_cpu = (system.service_cpu_seconds() - service) / outcome.answered * 1e3
-            session.figures[f"throughput: {steps} steps, {clients} clients, /s"] = outcome.rate
-            session.figures[f"throughput: {steps} steps, {clients} clients p99, ms"] = (
-                outcome.quantile_ms(0.99)
-            )
-            if clients > 1:
-                busy = 100 * outcome.cpu_s / outcome.seconds
-                session.figures[f"generator: {steps} steps, {clients} clients, % of a core"] = busy
-            if clients == 50:
-                client_cpu = outcome.cpu_s / outcome.answered * 1e3
-                session.figures[f"cpu: {steps} steps, client, ms"] = client_cpu
-                session.figures[f"cpu: {steps} steps, system, ms"] = cpu
-                session.figures[f"cpu: {steps} steps, service, ms"] = service_cpu
-                session.figures[f"cpu: {steps} steps, system and service, ms"] = cpu + service_cpu
+            if clients <= session.system.clients_max:
+                measure_load(session, steps, clients, session.sizes.load_seconds(clients))
+
+
+def measure_load(session: Session, steps: int, clients: int, seconds: float) -> None:
+    """Measures the throughput of some clients, and the CPU time per call if there are 50."""
+    system, figures, load = session.system, session.figures, f"{steps} steps, {clients} clients"
+    before, service_before = system.cpu_seconds(), system.service_cpu_seconds()
+    outcome = session.timed("/Bench/steps", steps, clients, seconds)
+    system_s = system.cpu_seconds() - before
+    service_s = system.service_cpu_seconds() - service_before
+    figures[f"throughput: {load}, /s"] = outcome.rate
+    figures[f"throughput: {load} p99, ms"] = outcome.quantile_ms(0.99)
+    if clients > 1:
+        figures[f"generator: {load}, % of a core"] = 100 * outcome.cpu_s / outcome.seconds
+        figures[f"service: {load}, % of a core"] = 100 * service_s / outcome.seconds
+    if clients == 50:
+        for scope, cpu_s in (
+            ("client", outcome.cpu_s),
+            ("system", system_s),
+            ("service", service_s),
+            ("system and service", system_s + service_s),
+        ):
+            figures[f"cpu: {steps} steps, {scope}, ms"] = cpu_s / outcome.answered * 1e3
 
 
 def run_object(session: Session) -> None:

@@ -16,6 +16,7 @@ from bench import sandbox
 from bench.backup import cluster_costs, cluster_losses, costs, losses, outages
 from bench.backup.node import Row, Run
 from bench.backup.store import Store
+from bench.intervals import Verdict
 from bench.loadgen import Generator
 from bench.processes import ROOT, BenchFailed
 from bench.report import format_row
@@ -60,7 +61,7 @@ def _run(names: Sequence[str], scale: float, folder: Path) -> int:
                     rows += _measure(name, Run(folder, store, generator, scale))
     finally:  # an interrupted run still reports what it has measured
         _report(rows)
-    return int(not all(row.is_met for row in rows))
+    return int(any(row.verdict is Verdict.NOT_MET for row in rows))
 
 
 def _measure(name: str, run: Run) -> Iterator[Row]:
@@ -71,14 +72,13 @@ def _measure(name: str, run: Run) -> Iterator[Row]:
             yield row
     except (BenchFailed, OSError) as error:
         say(f"FAILED: {error}")
-        yield Row(name, "failed", is_met=False)
+        yield Row(name, "failed", verdict=Verdict.NOT_MET)
 
 
 def _report(rows: Sequence[Row]) -> None:
     lines = [["Measurement", "Result", "Target", ""], ["---"] * 4]
     for row in rows:
-        verdict = "met" if row.is_met else "not met"
-        lines.append([row.what, row.measured, row.target, verdict if row.target else ""])
+        lines.append([row.what, row.measured, row.target, row.verdict if row.target else ""])
     table = "\n".join(map(format_row, lines))
     print(table)
     path = ROOT / "bench" / "results" / time.strftime("backup-%Y%m%d-%H%M%S.md")

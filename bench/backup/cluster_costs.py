@@ -12,8 +12,8 @@ from tests.support.ports import free_port
 
 from bench.backup.cluster import Cluster
 from bench.backup.node import Row, Run
+from bench.intervals import at_least, at_most, estimate_median
 from bench.loadgen import Outcome
-from bench.paired_turns import summarize
 from bench.processes import BenchFailed
 from bench.rounds import say
 from bench.systems import postgres
@@ -57,14 +57,15 @@ def _compare_calls(run: Run, on: Cluster, off: Cluster) -> Iterator[Row]:
             turns[cluster] = cluster.load(_TURN_SECONDS, _CLIENTS)
         pairs.append((turns[on], turns[off]))
         say(f"  {turns[on].rate:,.0f} calls/s with, {turns[off].rate:,.0f} without")
-    rate = summarize([a.rate / b.rate for a, b in pairs])
-    tail = summarize([a.quantile_ms(0.99) / b.quantile_ms(0.99) for a, b in pairs])
-    for what, ratio, target, is_met in (
-        ("throughput", rate, "≥ 0.9", rate.middle >= 0.9),
-        ("99th percentile of latency", tail, "≤ 1.2", tail.middle <= 1.2),
+    rate = estimate_median([a.rate / b.rate for a, b in pairs])
+    tail = estimate_median([a.quantile_ms(0.99) / b.quantile_ms(0.99) for a, b in pairs])
+    for what, ratio, bound in (
+        ("throughput", rate, at_least(0.9)),
+        ("99th percentile of latency", tail, at_most(1.2)),
     ):
+        title = f"Cluster, {what} relative to no continuous backup"
         measured = f"{ratio.middle:.2f} (95% interval {ratio.low:.2f} to {ratio.high:.2f})"
-        yield Row(f"Cluster, {what} relative to no continuous backup", measured, target, is_met)
+        yield Row(title, measured, str(bound), bound.judge(ratio))
 
 
 def _time_outbox(cluster: Cluster, seconds: int) -> str:

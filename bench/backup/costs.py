@@ -7,8 +7,8 @@ from statistics import median
 
 from bench.backup.node import Node, Row, Run
 from bench.footprint import read_usage
+from bench.intervals import Verdict, at_least, estimate_median
 from bench.loadgen import Outcome
-from bench.paired_turns import summarize
 from bench.rounds import say
 
 _CLIENTS = 50
@@ -52,14 +52,15 @@ def measure_throughput(run: Run) -> Iterator[Row]:
             / sum(turn.answered for turn in turns[node])
             for node in turns
         )
-    ratio = summarize([a.rate / b.rate for a, b in zip(turns[on], turns[off], strict=True)])
+    ratio = estimate_median([a.rate / b.rate for a, b in zip(turns[on], turns[off], strict=True)])
+    bound = at_least(0.95)
     on_rate, off_rate = (median(turn.rate for turn in each) for each in turns.values())
     yield Row(
         "Throughput with continuous backup, relative to without",
         f"{ratio.middle:.3f} (95% interval {ratio.low:.3f} to {ratio.high:.3f}; "
         f"{on_rate:,.0f} and {off_rate:,.0f} calls/s)",
-        "≥ 0.95",
-        ratio.middle >= 0.95,
+        str(bound),
+        bound.judge(ratio),
     )
     yield Row("Server CPU time per three-step call", f"{on_us:,.0f} µs (without: {off_us:,.0f} µs)")
 
@@ -68,4 +69,5 @@ def _request_row(state: str, counts: Counter[str], seconds: float, rate_max: flo
     rate = counts.total() / seconds
     details = ", ".join(f"{count} {method}" for method, count in sorted(counts.items())) or "none"
     measured = f"{rate:.1f} ({details} in {seconds:.0f} s)"
-    return Row(f"Store requests per second, {state}", measured, f"≤ {rate_max:g}", rate <= rate_max)
+    verdict = Verdict.of(rate <= rate_max)
+    return Row(f"Store requests per second, {state}", measured, f"≤ {rate_max:g}", verdict)

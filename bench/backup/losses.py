@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from bench.backup.node import Node, Row, Run
 from bench.footprint import disk_mb
+from bench.intervals import Verdict
 from bench.processes import BenchFailed
 from bench.rounds import say
 
@@ -39,7 +40,8 @@ def describe_losses(what: str, trials: list[Trial], target_s: int) -> Row:
     oldest, calls = max(ages, default=0), sum(trial.acknowledged for trial in trials)
     measured = f"{oldest:.2f} s ({len(ages):,} of {calls:,} calls lost; trials: {len(trials)})"
     target = f"≤ {target_s} s"
-    return Row(f"{what}: age of the oldest lost call", measured, target, oldest <= target_s)
+    verdict = Verdict.of(oldest <= target_s)
+    return Row(f"{what}: age of the oldest lost call", measured, target, verdict)
 
 
 def measure_clean_stop(run: Run) -> Iterator[Row]:
@@ -49,7 +51,8 @@ def measure_clean_stop(run: Run) -> Iterator[Row]:
             trial = interrupt_and_restore(node, node.shut_down)
         lost = len(trial.lost_ages_s)
         measured = f"{lost:,} of {trial.acknowledged:,} (stopped in {trial.stop_s:.1f} s)"
-        yield Row(f"Clean stop under load, {name}: calls lost", measured, "0", not lost)
+        what = f"Clean stop under load, {name}: calls lost"
+        yield Row(what, measured, "0", Verdict.of(not lost))
 
 
 def measure_start(run: Run) -> Iterator[Row]:

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 from uuid import uuid4
 
 from bench.backup.store import Store
+from bench.intervals import Verdict
 from bench.loadgen import Generator, Load, Outcome
 from bench.processes import BenchFailed
 from bench.systems.program import Program
@@ -28,7 +29,7 @@ class Row(NamedTuple):
     what: str
     measured: str
     target: str = ""
-    is_met: bool = True
+    verdict: Verdict = Verdict.MET
 
 
 class Node(Program):

@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager
 
 from bench.backup.node import Node, Row, Run
 from bench.footprint import read_usage
+from bench.intervals import Verdict
 
 _BATCH_MB = 10
 _ROW_BYTES = 100_000
@@ -40,20 +41,20 @@ def _measure(
             f"{during.quantile_ms(0.5):.1f} and {during.quantile_ms(0.99):.1f} ms "
             f"(before: {before.quantile_ms(0.5):.1f} and {before.quantile_ms(0.99):.1f} ms)",
             "no failures, median within 20%",
-            during.quantile_ms(0.5) <= 1.2 * before.quantile_ms(0.5),
+            Verdict.of(during.quantile_ms(0.5) <= 1.2 * before.quantile_ms(0.5)),
         )
         half_mb = batches * _BATCH_MB
         yield Row(
             f"{name}: peak memory while writing {half_mb} MB, and then as much again",
             f"{first_mb:.0f} and {second_mb:.0f} MB (before: {initial_mb:.0f} MB)",
             f"grows by less than {half_mb / 4:.0f} MB",
-            second_mb - first_mb < half_mb / 4,
+            Verdict.of(second_mb - first_mb < half_mb / 4),
         )
         yield Row(
             f"{name}: reported age of the backup",
             f"{reported_s:.1f} s after {actual_s:.1f} s",
             "within 1 s",
-            abs(reported_s - actual_s) <= 1,
+            Verdict.of(abs(reported_s - actual_s) <= 1),
         )
         yield Row(f"{name}: time to catch up afterwards", f"{node.wait_backed_up():.1f} s")
 

@@ -17,8 +17,8 @@ from bench.against import check_imports, export_commit, import_from
 from bench.cluster.clusters import INGRESS, Perdure, UnrelatedNodes, in_parallel
 from bench.cluster.rows import Row
 from bench.cluster.sites import Loopback
+from bench.intervals import estimate_median
 from bench.loadgen import Load, drive_together
-from bench.paired_turns import summarize
 from bench.processes import ROOT, BenchFailed
 from bench.systems.restate_sdk import write_bytecode
 from perdure.cluster.metadata.raft.member_supervisor import MEMBER_COMMAND
@@ -116,7 +116,7 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
                 turns = [in_parallel(turn, (old, new)) for _ in range(options.turns)]
                 found.append(median(sum(b.cpu_ms) / sum(a.cpu_ms) for a, b in turns) - 1)
     for has_key, found in changes.items():
-        change = summarize(found)
+        change = estimate_median(found)
         what = f"three nodes against {options.commit}: CPU per call {_kind(has_key)}, %"
         note = f"{change.low:+.1%} to {change.high:+.1%}, {len(found)} pairs"
         yield Row(what, change.middle * 100, _OVERHEAD_PERCENT_MAX, note=note)

@@ -191,4 +191,4 @@ def _redis() -> str:
 
 
 OTHER_QUEUES: tuple[type[TaskQueue], ...] = (Celery, Dramatiq, Procrastinate)
-QUEUES = (PerdureQueue, *OTHER_QUEUES)
+QUEUES: tuple[type[TaskQueue], ...] = (PerdureQueue, *OTHER_QUEUES)

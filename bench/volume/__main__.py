@@ -26,7 +26,6 @@ from bench.volume.run import FullNode, Run
 
 PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "servers": calls.measure_servers,
-    "client": calls.measure_client,
     "neighbours": payloads.measure_neighbours,
     "log-files": log_files.measure_changes,
     "payloads": payloads.measure_payloads,
@@ -38,7 +37,6 @@ PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
 }
 _FULL_NODE_PARTS = {"ageing", "full-node", "empty-node"}
 _ON_REQUEST = {"operations", "retained-log", *_FULL_NODE_PARTS}
-_WITH_REFERENCE = {"servers", "client"}
 _BASELINE = "b65174ce9"  # release 0.10.0, against which the targets are set
 _FULL_NODE_BASELINE = "b3558707"  # release 0.11.0
 _VOLUMES_MAX = 4
@@ -53,7 +51,7 @@ def main() -> int:
     try:
         device.check_available()
         Perdure.install()
-        if _WITH_REFERENCE & set(options.parts):
+        if "servers" in options.parts:
             Reference.install()
     except SystemUnavailable as reason:
         sys.exit(f"The benchmark can't run: {reason}")
@@ -110,7 +108,7 @@ def _measure(options: argparse.Namespace, work: Path) -> int:
                 failures.append(f"\n- **{name} failed**: {error}")
             say(f"{name} took {time.monotonic() - started:.0f} s")
     print("The volume takes 1 ms per operation, and allows 3,000 operations and 125 MB a second.")
-    if _WITH_REFERENCE & set(options.parts):
+    if "servers" in options.parts:
         print(f"Restate's server is version {reference_version()}.")
     if options.quick:
         print("This was a quick run, which is too short to judge the targets.")

@@ -30,7 +30,7 @@ def measure_neighbours(run: Run) -> Iterator[Row]:
         return outcome.quantile_ms(0.99)
 
     with _start_both(run) as sides:
-        ours, commit = take_turns(sides, run.size(3, 1), measure)
+        ours, commit = take_turns(sides, run.size(6, 1), measure)
     what = "99th percentile of small calls, alongside 60 calls per second of 100 kB, ms"
     yield Row(what, ours, run.commit, commit, Target(0.5))
 
@@ -55,7 +55,7 @@ def measure_payloads(run: Run) -> Iterator[Row]:
     with _start_both(run) as sides:
         traffic = {side: side.volume.settle() for side in sides}
         for kind, content, written_target, cpu_target in workloads:
-            turns = take_turns(sides, run.size(3, 1), partial(measure, content))
+            turns = take_turns(sides, run.size(6, 1), partial(measure, content))
             (written, cpu), (its_written, its_cpu) = (zip(*each, strict=True) for each in turns)
             what = f"per call with 100 kB of {kind}"
             yield Row(f"Written {what}, kB", written, run.commit, its_written, written_target)

@@ -7,7 +7,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from bench import client_load
 from bench.against import check_imports, export_commit, import_from
 from bench.loadgen import Generator, Load, Outcome
 from bench.processes import ROOT, BenchFailed
@@ -78,9 +77,6 @@ class Run:
     def drive(self, *loads: Load) -> list[Outcome]:
         """Runs loads concurrently."""
         return [_check(outcome) for outcome in self._generator.drive_together(loads)]
-
-    def call(self, calls: client_load.Calls) -> Outcome:
-        return _check(self._generator.run(client_load.drive, calls))
 
 
 @contextmanager

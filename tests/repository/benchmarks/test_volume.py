@@ -34,14 +34,15 @@ def test_an_unlimited_volume_responds_immediately():
 @pytest.mark.parametrize(
     ("target", "cells"),
     [
-        (Target(0.5), ["ratio ≤ 0.5", "met"]),
-        (Target(0.4), ["ratio ≤ 0.4", "not met"]),
-        (Target(0.6, is_upper_bound=False), ["ratio ≥ 0.6", "not met"]),
-        (Target(19, is_ratio=False), ["≤ 19", "not met"]),
+        (Target(3), ["ratio ≤ 3", "met"]),
+        (Target(0.5), ["ratio ≤ 0.5", "undecided"]),
+        (Target(0.2), ["ratio ≤ 0.2", "not met"]),
+        (Target(4, is_upper_bound=False), ["ratio ≥ 4", "not met"]),
+        (Target(9, is_ratio=False), ["≤ 9", "not met"]),
         (None, ["", ""]),
     ],
 )
-def test_targets_apply_to_the_median_of_the_rounds(target, cells):
+def test_targets_apply_to_the_interval_of_the_rounds(target, cells):
     row = Row("latency", [10, 20, 90], "Restate", [20, 80, 30], target)
     assert row.format_cells()[4:] == ["0.5 (0.25 to 3)", *cells]
 
