@@ -227,7 +227,7 @@ def _row_reader(ranges: list[Range], need: ScanRequirements) -> _RowReader:
     table = table_of(ranges)
     if table is TableId.STATUSES:
         return _row_from_status_key if _is_covered(STATUS_KEY_COLUMNS, need) else read_by_status
-    # Any ranges of ``statuses`` after those of ``outcomes`` hold successes too.
+    # If ``statuses`` ranges follow the ``outcomes`` ranges, they hold successes too.
     if table_of(ranges[-1:]) is TableId.OUTCOMES and _is_covered(OUTCOME_KEY_COLUMNS, need):
         return _row_from_outcome_key
     if table in (TableId.LABELS, TableId.OUTCOMES):

@@ -1,4 +1,4 @@
-"""Converts ranges of the ``journal`` table to those of the same runs in ``filed_journal``."""
+"""Finds the ``filed_journal`` ranges that cover the same runs as some ``journal`` ranges."""
 
 from collections.abc import Iterator
 

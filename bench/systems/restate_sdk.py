@@ -197,7 +197,7 @@ def node_command(
 
     Args:
         words: The verb and its arguments.
-        ports: Those of the ingress, the admin API and the node itself.
+        ports: The ingress port, the admin port and the node port.
     """
     verb, flags = words[0], [*words[1:], "--log-level", "error"]
     server = ServerProcess(folder, verb=verb, flags=flags, node_name="node-1", ports=ports)

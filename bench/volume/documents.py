@@ -1,4 +1,4 @@
-"""The payloads of the full node's workload: JSON that compresses like that of a typical API.
+"""The payloads of the full node's workload: JSON that compresses like a typical API response.
 
 Templates supply the field names and words. Every document gets fresh IDs and numbers, so no two
 are equal, however many are stored.

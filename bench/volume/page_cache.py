@@ -1,7 +1,7 @@
 """Limits the page cache of a group of processes, with the memory controller of cgroup v1.
 
 The controller's limit covers all memory, so a thread keeps it at the size of the cache plus
-whatever else the processes use. The group is created inside that of the benchmark.
+whatever else the processes use. The group is nested in the benchmark's own group.
 """
 
 import os

@@ -22,7 +22,7 @@ class ServerProcess(ManagedProcess):
     """``perdure server``, ``up`` or ``dev``, with its data and its log in ``folder``.
 
     ``command`` replaces ``perdure``, for example with an older release. ``settings`` are
-    environment variables. ``ports`` are those of the ingress, the admin API and the node itself.
+    environment variables. ``ports`` holds the ingress port, the admin port and the node port.
     Changes to ``self.command`` and ``self.environment`` apply from the next start.
     """
 

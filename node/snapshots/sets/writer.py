@@ -67,7 +67,7 @@ class SnapshotWriter:
         self.is_generation_outdated: Callable[[], bool] = lambda: False
         # Returns the space that a compaction is using. The reserve already includes it.
         self.compaction_bytes: Callable[[], int] = lambda: 0
-        self._copies: SetCopies | None = None  # those of the latest set
+        self._copies: SetCopies | None = None  # the latest set's copies
         self._deleter = CopyDeleter(ports.delete_thread)
         self._loaded_epochs: dict[int, int] = {}
         self._rejection: SnapshotForeign | None = None

@@ -17,7 +17,7 @@ _QUICK_RETRIES = {"PERDURE_RETRY__ATTEMPTS_MAX": "3", "PERDURE_RETRY__INITIAL_IN
 
 
 class RunningNode:
-    """A server that is ready. ``url`` is that of the admin port, and ``shop`` places orders."""
+    """A server that is ready. ``url`` points to its admin port, and ``shop`` places orders."""
 
     def __init__(self, folder: Path, verb: str, *flags: str, settings: Mapping[str, str]) -> None:
         self.server = ServerProcess(
