@@ -1,8 +1,8 @@
 """``python -m bench.volume.drill FOLDER BACKUP``: backs up, erases and restores a full node.
 
-FOLDER comes from ``bench.volume.fill``, and should be on a dedicated volume. Its data is deleted and
-then restored from BACKUP, a new folder on another volume. Prints a Markdown table as it goes. The
-exit code is 1 if a call or a step fails, or if an invocation is lost.
+FOLDER comes from ``bench.volume.fill``, and should be on a dedicated volume. Its data is deleted
+and then restored from BACKUP, a new folder on another volume. Prints a Markdown table as it goes.
+The exit code is 1 if a call or a step fails, or if an invocation is lost.
 """
 
 import argparse
