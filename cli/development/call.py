@@ -84,9 +84,12 @@ def call(
         raise
     if not is_new:
         key = "idempotency key" if idempotency_key else "key"
+        # Retrying with another key would leave the failure for an operator to continue as well.
+        retry = f"perdure invocations retry --from-failure {id}{_connection_flags(context.client)}"
         print_message(
-            f"An earlier call with the same {key} already started {id}. To start a new "
-            f"invocation, or to pass other arguments, use another {key}."
+            f"An earlier call with the same {key} already started {id}.\n"
+            f"If it has failed, continue it with `{retry}`.\n"
+            f"To make a separate call, which runs every step again, use another {key}."
         )
     elif not send:
         print_message(f"Started {id}")

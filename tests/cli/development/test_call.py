@@ -203,6 +203,16 @@ def test_idempotency_key_runs_the_handler_once(perdure):
     assert "already started" in second.err and "use another idempotency key" in second.err
 
 
+@pytest.mark.parametrize("option", ["", "--send"])
+def test_repeating_a_failed_call_advises_continuing_it_before_another_key(perdure, option):
+    line = f"call Shop/buy item=tea card=stolen --idempotency-key declined{option}"
+    assert perdure(line).code == exit_codes.FAILED
+    advice = perdure(f"{line} {option}").err.partition("use another idempotency key")[0]
+    commands = re.findall(r"`perdure (invocations retry --from-failure .*?)`", advice)
+    assert len(commands) == 1 and "--admin-url" in commands[0]
+    assert "1 of 1 continued" in perdure(commands[0]).err
+
+
 def test_send_signal_and_attach(perdure):
     id = perdure("call Order/sent/run --send").out.strip()
     assert id in perdure("invocations list --status unfinished").out
