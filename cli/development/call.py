@@ -89,7 +89,7 @@ def call(
         print_message(
             f"An earlier call with the same {key} already started {id}.\n"
             f"If it has failed, continue it with `{retry}`.\n"
-            f"To make a separate call, which runs every step again, use another {key}."
+            f"To pass other arguments, or to run every step again, use another {key}."
         )
     elif not send:
         print_message(f"Started {id}")
