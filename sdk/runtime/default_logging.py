@@ -1,8 +1,8 @@
 """Preserves the level and traceback of log records for a node that logs in JSON.
 
 Python has two fallbacks for a program that hasn't configured logging: ``logging.lastResort``, and
-the handler that functions such as ``logging.error`` add to the root logger. Both are replaced by
-handlers that write the same text in a frame. The program's own handlers are left alone.
+the handler that functions such as ``logging.error`` add to the root logger. Both are patched to
+write the same text in a frame. The program's own handlers are left alone.
 """
 
 import logging
@@ -12,49 +12,51 @@ from typing import Any, TextIO
 
 from perdure.core.processes.record_frames import Output, encode_record, find_marker
 
+_Handler = logging.StreamHandler[TextIO]
+
 _BASIC_FORMATTER = logging.Formatter(logging.BASIC_FORMAT)
 
 
 @cache
 def frame_default_logging() -> None:
-    """Replaces the fallback handlers if a node has asked for frames.
+    """Patches the fallback handlers if a node has asked for frames.
 
     Call this before importing the program.
     """
     if find_marker(2) is None:
         return
-    logging.lastResort = _LastResort()
+    if isinstance(logging.lastResort, logging.StreamHandler):
+        _frame_records(logging.lastResort)
     configure = logging.basicConfig
 
     @wraps(configure)
     def basic_config(**options: Any) -> None:
         if not options and sys._getframe(1).f_globals is vars(logging):
-            options["handlers"] = [handler := _FramingHandler()]
+            options["handlers"] = [handler := logging.StreamHandler()]
             handler.setFormatter(_BASIC_FORMATTER)
+            _frame_records(handler)
         configure(**options)
 
     setattr(logging, "basicConfig", basic_config)  # noqa: B010
 
 
-class _FramingHandler(logging.StreamHandler[TextIO]):
-    """Writes frames, unless the program has changed the format or redirected the stream."""
+def _frame_records(handler: _Handler) -> None:
+    """Makes a handler write frames, unless the program changes its format or redirects its stream.
 
-    def emit(self, record: logging.LogRecord) -> None:
-        is_default = self.formatter in (None, _BASIC_FORMATTER) and self.stream is sys.__stderr__
+    The handler keeps its class, because programs check it before they add a console handler.
+    """
+
+    def emit(record: logging.LogRecord) -> None:
+        is_default = (
+            handler.formatter in (None, _BASIC_FORMATTER)
+            and handler.terminator == "\n"
+            and handler.stream is sys.__stderr__
+        )
         marker = find_marker(2) if is_default else None
-        target: Any = self if marker is None else _Framer(self, record, marker)
+        target: Any = handler if marker is None else _Framer(handler, record, marker)
         logging.StreamHandler.emit(target, record)
 
-
-class _LastResort(_FramingHandler):
-    """Follows ``sys.stderr`` when it is reassigned, as Python's handler of last resort does."""
-
-    def __init__(self) -> None:
-        logging.Handler.__init__(self, logging.WARNING)
-
-    @property
-    def stream(self) -> TextIO:  # type: ignore[override]
-        return sys.stderr
+    setattr(handler, "emit", emit)  # noqa: B010
 
 
 class _Framer:
@@ -63,7 +65,7 @@ class _Framer:
     Framing the text only as it is written keeps frames out of the log lines of failure reports.
     """
 
-    def __init__(self, handler: _FramingHandler, record: logging.LogRecord, marker: str) -> None:
+    def __init__(self, handler: _Handler, record: logging.LogRecord, marker: str) -> None:
         self._handler, self._record, self._marker = handler, record, marker
         self.stream, self.terminator = self, ""
 

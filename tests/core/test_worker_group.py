@@ -14,7 +14,7 @@ import pytest
 from perdure.core import limits
 from perdure.core.clock import SystemClock
 from perdure.core.processes import worker_process
-from perdure.core.processes.record_frames import request_frames
+from perdure.core.processes.record_frames import Output, decode_line, request_frames
 from perdure.core.processes.supervisor_link import request_replacement
 from perdure.core.processes.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
 from perdure.core.processes.worker_process import WorkerFailed
@@ -144,6 +144,34 @@ def test_frames_reach_neither_failure_descriptions_nor_other_pipes() -> None:
         "KeyError: 'url'",
         "captured " + repr(b"ERROR:root:no database\nKeyError: 'url'\n"),
         "the worker exited (exit code 0)",
+    ]
+
+
+def read_framed_output(program: str) -> list[Output]:
+    """Runs a program as the worker of a node that logs in JSON."""
+    setup = "from perdure.sdk.runtime.default_logging import frame_default_logging as f; f()"
+    lines = list[bytes]()
+    worker = worker_process.WorkerProcess("handlers-1", {2: lambda _, new: lines.extend(new)})
+    worker.spawn([sys.executable, "-c", f"{setup}\nimport logging\n{program}"], request_frames())
+    asyncio.run(worker.watch())
+    return [output for line in lines for output in decode_line(line)]
+
+
+ADJUSTING_WORKER = """
+logging.warning("first")
+if not any(type(each) is logging.StreamHandler for each in logging.root.handlers):
+    logging.root.addHandler(logging.StreamHandler())
+logging.error("once")
+logging.root.handlers[0].terminator = " <end>\\n"
+logging.error("adjusted")
+"""
+
+
+def test_implicit_log_handler_behaves_like_a_plain_stream_handler() -> None:
+    assert read_framed_output(ADJUSTING_WORKER) == [
+        Output("WARNING:root:first", logging.WARNING),
+        Output("ERROR:root:once", logging.ERROR),
+        Output("ERROR:root:adjusted <end>"),
     ]
 
 
