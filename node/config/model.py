@@ -364,7 +364,8 @@ class QueryConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 class RetentionConfig(msgspec.Struct, frozen=True, kw_only=True):
     """How long completed invocations are retained. Services and handlers can override these
-    defaults, up to the maximums set here."""
+    defaults, up to the maximums set here. Use the same values on every node, because each node
+    applies its own settings to the calls that it accepts."""
 
     journal_ms: int = setting(
         _DAY_MS,
