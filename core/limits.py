@@ -565,6 +565,8 @@ STEP_WAIT_MS = 1_000
 FAILURE_QUIET_MS = 2_000
 # The whole wait is limited too, because steps that queue for a slot can keep producing results.
 FAILURE_WAIT_MS_MAX = 10_000
+# The wait ends this long before the invocation's deadline, so that the failure is recorded first.
+FAILURE_DEADLINE_MARGIN_MS = 1_000
 # After this many consecutive failures in a pool, even a short retry delay is treated as long: the
 # worker leaves it to the server, which in turn releases the slots. Brief faults cost no queueing.
 POOLED_QUICK_RETRIES_MAX = 5

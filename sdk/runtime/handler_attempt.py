@@ -827,7 +827,9 @@ class HandlerAttempt:
             if outer is None or task.cancelled() or not isinstance(task.exception(), TerminalError):
                 return False
             with self.loop.hidden():
-                self.failure_wait = FailureWait(outer, self.drive)
+                deadline_ms = self.start.deadline_ms
+                left_ms = deadline_ms - self.clock.now_ms() if deadline_ms else None
+                self.failure_wait = FailureWait(outer, self.drive, left_ms)
                 self.steps.drop_waiting()
         is_due = self.failure_wait.is_expired or self.journal.has_cancel()
         return self.steps.running_count > 0 and not is_due

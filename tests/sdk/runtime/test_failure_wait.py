@@ -232,6 +232,27 @@ async def test_either_limit_ends_the_wait(monkeypatch, limit):
             await engine.call(endless)
 
 
+@pytest.mark.parametrize("wait_ms", [-1, 1_000])
+@on_loop
+async def test_wait_ends_before_the_deadline(monkeypatch, wait_ms):
+    """Otherwise, the invocation would be cancelled, and a bulk retry would skip it."""
+    monkeypatch.setattr(failure_wait, "FAILURE_DEADLINE_MARGIN_MS", HOUR_MS - wait_ms)
+    async with serving() as engine:
+        with pytest.raises(TerminalError, match="refused"):
+            await engine.using(deadline=HOUR_MS / 1000).call(endless)
+        report = await engine.list(status="failed").retry(from_failure=True, dry_run=True)
+        assert (report.done, list(report.skips)) == (1, [])
+
+
+@on_loop
+async def test_distant_deadline_does_not_shorten_the_wait():
+    async with serving() as engine:
+        with pytest.raises(TerminalError, match="refused"):
+            await engine.using(deadline=HOUR_MS / 1000).call(publish)
+        steps = await (await anext(aiter(engine.list()))).steps()
+    assert sum(each.completed_at is not None for each in steps) == 4
+
+
 @pytest.mark.parametrize("way", ["timeout", "group", "saga"])
 @on_loop
 async def test_cancelled_step_is_not_waited_for(way):

@@ -117,6 +117,8 @@ def continuing_keeps_late_steps(history: History) -> Verdicts:
         failed_at, undone = old.when("failed", old.place), _find_undone(history, old, new)
         if old.detail("failed", old.place) == CANCELLED or history.was_cut_short(old):
             continue
+        if history.calls[old.place].deadline:  # The handler stops waiting shortly before it.
+            continue
         due = failed_at + _QUIET_S
         for work in sorted(_find_attempts(history, old), key=lambda each: each.ended):
             is_late = failed_at < work.ended < min(due, failed_at + _WAIT_MAX_S) - _MARGIN_S
