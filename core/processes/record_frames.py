@@ -14,8 +14,10 @@ from typing import NamedTuple
 from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import KIB
 
-# Longer records are split. This is well below the length at which the supervisor cuts a line.
-FRAME_BYTES_MAX = 128 * KIB
+# Longer lines and records are split, so that output without newlines can't exhaust memory.
+OUTPUT_LINE_BYTES_MAX = 256 * KIB
+# JSON needs up to six bytes for each byte of a record, plus room for the marker and the level.
+FRAME_BYTES_MAX = 6 * OUTPUT_LINE_BYTES_MAX + KIB
 
 _VARIABLE = "_PERDURE_LOG_FRAMES"
 
@@ -44,6 +46,14 @@ def bind_to_pipe(env: Mapping[str, str], stderr: int | None) -> Mapping[str, str
     if _VARIABLE not in env or stderr is None:
         return env
     return {**env, _VARIABLE: f"{env[_VARIABLE]}:{os.fstat(stderr).st_ino}"}
+
+
+def is_line_too_long(start: bytes) -> bool:
+    """Returns whether an unfinished line must be cut. A frame has room for its escapes."""
+    if len(start) < OUTPUT_LINE_BYTES_MAX:
+        return False
+    has_frame = _own_marker().encode() in start
+    return not has_frame or len(start) >= OUTPUT_LINE_BYTES_MAX + FRAME_BYTES_MAX
 
 
 def decode_line(line: bytes) -> list[Output]:
@@ -81,11 +91,10 @@ def find_marker(descriptor: int) -> str | None:
 
 def encode_record(marker: str, record: Output) -> Iterator[str]:
     """Yields the lines for a record. There is only one, unless the record is very long."""
-    frame = f"{marker}{json.dumps(record)}\n"
-    if len(frame) <= FRAME_BYTES_MAX:
-        yield frame
-        return
     text, level, exception = record
+    if len((text + exception).encode(errors="backslashreplace")) <= OUTPUT_LINE_BYTES_MAX:
+        yield f"{marker}{json.dumps(record)}\n"
+        return
     half = (len(text) + len(exception)) // 2
     rest = max(half - len(text), 0)
     yield from encode_record(marker, Output(text[:half], level, exception[:rest]))

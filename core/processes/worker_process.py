@@ -9,9 +9,8 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 
-from perdure.core.limits import KIB
 from perdure.core.processes.child_process import Child, describe_exit, fork_child, start_child
-from perdure.core.processes.record_frames import bind_to_pipe, decode_line
+from perdure.core.processes.record_frames import bind_to_pipe, decode_line, is_line_too_long
 from perdure.core.processes.supervisor_link import CONNECTION, DRAIN, PING, Report
 from perdure.core.structured_logging import logger
 
@@ -20,8 +19,6 @@ log = logger("handlers")
 # The ping interval, and how long a worker may miss pings before a warning is logged.
 HANDLER_PING_MS = 1_000
 HANDLER_UNRESPONSIVE_MS = 30_000
-# Longer lines are split, so that output without newlines can't exhaust memory.
-OUTPUT_LINE_BYTES_MAX = 256 * KIB
 
 
 Show = Callable[[str, list[bytes]], None]
@@ -73,7 +70,9 @@ class WorkerProcess:
                 ours.callback(os.close, reader)
                 theirs.callback(os.close, writers[show])
                 self._readers.append(_LineReader(reader, self._recording(show)))
-            self._readers.append(_LineReader(self._channel.fileno(), self._on_reports, None))
+            self._readers.append(
+                _LineReader(self._channel.fileno(), self._on_reports, cuts_lines=False)
+            )
             self._streams = {number: writers[show] for number, show in outputs.items()}
             self._ours, self._theirs = ours.pop_all(), theirs.pop_all()
 
@@ -249,18 +248,19 @@ class WorkerProcess:
 class _LineReader:
     """Reads a pipe or socket on the event loop, and passes complete lines to ``on_lines``.
 
-    An unfinished line is passed on early once it reaches ``line_bytes_max``.
+    With ``cuts_lines``, an unfinished line is passed on early once it is too long.
     """
 
     def __init__(
         self,
         descriptor: int,
         on_lines: Callable[[list[bytes]], None],
-        line_bytes_max: int | None = OUTPUT_LINE_BYTES_MAX,
+        *,
+        cuts_lines: bool = True,
     ) -> None:
         self._descriptor = descriptor
         self._on_lines = on_lines
-        self._line_bytes_max = line_bytes_max
+        self._cuts_lines = cuts_lines
         self._rest = b""
 
     def start(self) -> None:
@@ -287,7 +287,7 @@ class _LineReader:
             asyncio.get_running_loop().remove_reader(self._descriptor)
             return False
         *lines, self._rest = (self._rest + data).split(b"\n")
-        if self._line_bytes_max is not None and len(self._rest) >= self._line_bytes_max:
+        if self._cuts_lines and is_line_too_long(self._rest):
             lines, self._rest = [*lines, self._rest], b""
         if lines:
             self._on_lines(lines)

@@ -14,7 +14,12 @@ import pytest
 from perdure.core import limits
 from perdure.core.clock import SystemClock
 from perdure.core.processes import worker_process
-from perdure.core.processes.record_frames import Output, decode_line, request_frames
+from perdure.core.processes.record_frames import (
+    OUTPUT_LINE_BYTES_MAX,
+    Output,
+    decode_line,
+    request_frames,
+)
 from perdure.core.processes.supervisor_link import request_replacement
 from perdure.core.processes.worker_group import HANDLER_RESTART_MS_INITIAL, WorkerGroup
 from perdure.core.processes.worker_process import WorkerFailed
@@ -173,6 +178,14 @@ def test_implicit_log_handler_behaves_like_a_plain_stream_handler() -> None:
         Output("ERROR:root:once", logging.ERROR),
         Output("ERROR:root:adjusted <end>"),
     ]
+
+
+@pytest.mark.parametrize("character", ["x", '"', "ж", "😀", "\x01"], ids=ascii)
+def test_record_that_fits_in_a_line_is_not_split(character: str) -> None:
+    count = OUTPUT_LINE_BYTES_MAX // len(character.encode())
+    program = f"logging.getLogger('shop').error({character!a} * {count})"
+    outputs = read_framed_output(program)
+    assert [(len(each.text), each.level) for each in outputs] == [(count, logging.ERROR)]
 
 
 def test_start_is_retried_after_a_shortage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
