@@ -7,6 +7,7 @@ from contextvars import Context, copy_context
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from perdure.proto.runs import Run
 from perdure.sdk.errors import (
     NeedsCorrection,
     PauseForPeople,
@@ -128,6 +129,7 @@ def encode_description(
 def log_fault(
     subject: str,
     error: BaseException,
+    run: Run | None = None,
     *,
     is_passing: bool = False,
     is_last: bool = False,
@@ -139,7 +141,8 @@ def log_fault(
     The first failure with a given cause is logged as an error with a traceback, for the benefit of
     error trackers. A step may keep failing for days, so repeats are throttled: only the second,
     fourth, eighth and so on are logged, as warnings. Pauses and final failures (``is_last``) are
-    always logged.
+    always logged. A ``run`` that continues from a failure keeps the invocation's ID, but its
+    failures count as new.
 
     Set ``is_passing`` if the error is known to be transient. Even the first failure is then only a
     warning. ``RetryLater`` is always treated as transient.
@@ -154,7 +157,9 @@ def log_fault(
         outcome = "is paused until you resume it"
     is_planned = (is_passing and not is_pause) or isinstance(primary, RetryLater)
     location = find_last_line(primary), find_raising_line(error)
-    times = _count(subject, type(primary), location, is_planned, outcome)
+    # Runs that continue as new share a count, or an endless loop would log an error in every round.
+    run_number = run.number if run is not None and run.step_origin is not None else 0
+    times = _count(subject, run_number, type(primary), location, is_planned, outcome)
     # The bit test is true unless ``times`` is a power of two.
     if times & (times - 1) and not (is_pause or is_last):
         return
@@ -163,8 +168,8 @@ def log_fault(
     level = logging.ERROR if is_new else logging.WARNING
     if attempt:
         subject += f" (attempt {attempt})"
-    run = (copy_context() if context is None else context.copy()).run
-    run(_log.log, level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
+    call = (copy_context() if context is None else context.copy()).run
+    call(_log.log, level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
 
 
 _counts = dict[tuple[object, ...], int]()

@@ -469,7 +469,7 @@ class HandlerAttempt:
         if not self.is_over:
             self.fault = error
             if self.runs_steps:
-                log_fault(self.start.name, error)
+                log_fault(self.start.name, error, self.start.run)
             elif self.observer is not None:
                 self.observer.on_abort()
             self.reporter.queue(is_failing=True)
@@ -637,7 +637,7 @@ class HandlerAttempt:
             if not self.cancellation.is_requested:
                 self.journal.withdraw_after(find_fault(self.fault))
             if self.runs_steps:
-                log_fault(self.description, self.fault, context=self.context)
+                log_fault(self.description, self.fault, self.start.run, context=self.context)
                 hold_pool(self.journal, self.fault)
             self._fail(encode_error(self.fault, self.payloads))
         if self.is_over:
@@ -889,7 +889,7 @@ class HandlerAttempt:
 
     def _fail_with_mismatch(self, mismatch: JournalMismatch) -> None:
         if self.runs_steps:
-            log_fault(self.description, mismatch, context=self.context)
+            log_fault(self.description, mismatch, self.start.run, context=self.context)
         elif self.observer is not None:
             self.observer.on_mismatch(mismatch)
         message = str(mismatch)

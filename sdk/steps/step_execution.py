@@ -452,6 +452,10 @@ class StepExecution:
         try:
             has_past = self.failed_attempts or self._guard
             outcome = await (self._resume() if has_past else self._try_until_done())
+        except Exception as error:  # bulkhead: if a logging filter raises, the handler would hang
+            outcome = None
+            if not (self._is_cancelled or self._handler_attempt.is_ending):
+                self.fail_attempt(error, None)
         finally:
             running.unfinished.discard(self)
             running_step.set(None)  # breaks a reference cycle through this object's context
@@ -545,11 +549,12 @@ class StepExecution:
                 await delays_of(handler_attempt).hold(self)
             case Refusal.OUTCOME_UNKNOWN:
                 error = lose_outcome(self.name, None)
-                log_fault(f"step {self.name} of {handler_attempt.description}", error, is_last=True)
+                subject = f"step {self.name} of {handler_attempt.description}"
+                log_fault(subject, error, handler_attempt.start.run, is_last=True)
                 return encode_step_error(error, handler_attempt.payloads)
             case Refusal.UNSUPPORTED:
                 reason = ask_for_server(self.name)
-                log_fault(handler_attempt.description, reason)
+                log_fault(handler_attempt.description, reason, handler_attempt.start.run)
                 await self._pause(reason)
             case Refusal.UNCONFIRMED if not handler_attempt.is_ending:
                 assert self._guard is not None, "it has refused"
@@ -586,7 +591,12 @@ class StepExecution:
             is_last = isinstance(decision, Record)
             is_passing = number == 1 and not is_last
             log_fault(
-                subject, decision.error, is_passing=is_passing, is_last=is_last, attempt=number
+                subject,
+                decision.error,
+                handler_attempt.start.run,
+                is_passing=is_passing,
+                is_last=is_last,
+                attempt=number,
             )
             handler_attempt.on_step_error(find_fault(decision.error))
         if isinstance(decision, Pause):

@@ -499,6 +499,25 @@ def test_key_survives_several_failures(durable, way):
     assert keys["mail"] == keys["mail"][:1] * 4
 
 
+@step(retry=Retry(tries=1))
+async def connect() -> None:
+    raise ConnectionError("down")
+
+
+async def unconnected() -> None:
+    await connect()
+
+
+@pytest.mark.parametrize("way", ["unconnected", "bug"])
+def test_continued_run_logs_its_failure_as_a_new_error(durable, caplog, way):
+    fail(durable, order, way)
+    for _ in range(2):
+        caplog.clear()
+        continue_failed(durable)
+        records = [each for each in caplog.records if each.name == "perdure.handlers"]
+        assert [(each.levelname, bool(each.exc_info)) for each in records] == [("ERROR", True)]
+
+
 @pytest.mark.parametrize("way", ["sent", "sent_by_callee"])
 def test_failed_send_continues_by_itself(durable, way):
     fail(durable, order, way)
