@@ -9,6 +9,7 @@ from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, identifier
 from perdure.cli.output import emit_rows, print_message, print_warning
 from perdure.engine.commands.apply_version import STATISTICS
+from perdure.engine.tables.daily_totals import LAST_BUCKET_START_MS
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000))
 
@@ -27,7 +28,8 @@ def stats(context: CliContext, service: str | None, since: str) -> None:
     """Show each handler's number of finished invocations, failure rate and durations.
 
     Handlers with the most failures come first, and each Django task has its own row. A missed
-    deadline counts as a failure. Durations include waiting, and are accurate to about 20%.
+    deadline counts as a failure. Durations include waiting, and are accurate to about 20% up to
+    1.8 days. Longer ones are shown as >1.8 d.
     """
     check_release(context, "`perdure services stats`", STATISTICS)
     query = {"range": since} | ({} if service is None else {"service": service})
@@ -45,8 +47,8 @@ def stats(context: CliContext, service: str | None, since: str) -> None:
                     "COUNT": "ended",
                     "FAILED": "failed",
                     "FAILURE RATE": _failure_rate,
-                    "MEDIAN": lambda row: _duration(row["p50_ms"]),
-                    "P95": lambda row: _duration(row["p95_ms"]),
+                    "MEDIAN": lambda row: _percentile(row["p50_ms"]),
+                    "P95": lambda row: _percentile(row["p95_ms"]),
                 },
             )
         what = "These invocations" if rows else "No invocations"
@@ -78,8 +80,13 @@ def _failure_rate(row: Document) -> str:
     return f"{percent:.1f}%" if 0 < percent < 10 else f"{percent:.0f}%"
 
 
-def _duration(value: object) -> str:
-    milliseconds = cast(int, value)
+def _percentile(value: object) -> str:
+    if (milliseconds := cast(int, value)) >= LAST_BUCKET_START_MS:
+        return f">{_duration(LAST_BUCKET_START_MS)}"
+    return _duration(milliseconds)
+
+
+def _duration(milliseconds: int) -> str:
     for unit, unit_ms in _UNITS:
         if (count := milliseconds / unit_ms) >= 1:
             return f"{count:.1f} {unit}" if count < 10 else f"{count:.0f} {unit}"

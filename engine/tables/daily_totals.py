@@ -36,6 +36,8 @@ STATISTICS_SINCE = b"counted"
 # A duration belongs to the bucket round(2 * log2(duration + 1)). Logarithms can differ between
 # platforms, so the shortest duration of each bucket but the first is computed with integers.
 _BUCKET_STARTS_MS = tuple(isqrt(isqrt(1 << 2 * each - 1)) for each in range(1, DURATION_CLASSES))
+LAST_BUCKET_START_MS = _BUCKET_STARTS_MS[-1]
+"""The last bucket has no upper bound, so a percentile in it may be any longer duration."""
 
 
 class DailyTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -125,7 +125,8 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
     - `failed` includes missed deadlines, but no other cancellations.
     - `duration_ms` is the sum of the invocations' durations.
     - `turn_ms` is the total time that they were queued before their first attempts.
-    - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms.
+    - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms. The last bucket holds
+      every duration above 1.8 days, so a percentile beyond that is only a lower bound.
     - `sampled` and `steps` are based on the journals of up to 128 recent invocations.
 
     For `7d` and `30d`, an entry covers all deployments, and each Django task has its own entry,

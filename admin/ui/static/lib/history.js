@@ -1,5 +1,10 @@
 // Statistics of completed invocations: error rates, latency percentiles and version comparisons.
 
+import { duration } from "./times.js";
+
+// The histogram's last bucket has no upper bound, so only its start is known.
+const LAST_BUCKET_START_MS = 2 ** (54.5 / 2);
+
 /** Categories of time spent. `name` is the admin API field, and `kind` is the timeline phase. */
 export const KINDS = [
   { name: "turn_ms", title: "Queued", kind: "turn" },
@@ -72,8 +77,15 @@ export function percentile(durations, share) {
   return found < 0 ? null : 2 ** (found / 2);
 }
 
+/** Formats a result of `percentile`. @param {number | null} ms @returns {string} */
+export function percentileText(ms) {
+  if (ms === null) return "–";
+  return ms > LAST_BUCKET_START_MS ? `>${duration(LAST_BUCKET_START_MS)}` : duration(ms);
+}
+
 /**
- * Breaks down the time spent by invocations near a quantile. Returns null if there are no samples.
+ * Breaks down the time spent by invocations near a quantile. Returns null if there are no samples,
+ * or if the quantile is too long to be measured.
  * @param {Ended} ended @param {number} share @returns {Record<string, number> | null}
  */
 export function spentAt({ durations, sampled }, share) {
@@ -82,7 +94,7 @@ export function spentAt({ durations, sampled }, share) {
   const near = sampled.filter((each) => Math.abs(each.duration_class - wanted) === distance);
   const sums = KINDS.map(({ name }) => near.reduce((sum, each) => sum + each[name], 0));
   const total = sums.reduce((sum, each) => sum + each, 0);
-  if (wanted < 0 || total === 0) return null;
+  if (wanted < 0 || total === 0 || 2 ** (wanted / 2) > LAST_BUCKET_START_MS) return null;
   return Object.fromEntries(KINDS.map(({ name }, index) => [name, (sums[index] / total) * 2 ** (wanted / 2)]));
 }
 

@@ -1,12 +1,11 @@
 // The overview page: a health headline, key counts, failures, queues and services.
 
 import { useState } from "../vendor/libraries.js";
-import { curve, mainHandler, percent, percentile, totalOfService } from "../lib/history.js";
+import { curve, mainHandler, percent, percentile, percentileText, totalOfService } from "../lib/history.js";
 import { separateMismatches } from "../lib/mismatches.js";
 import { minutesSince } from "../lib/periods.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { lookOf, VIEWS } from "../lib/statuses.js";
-import { duration } from "../lib/times.js";
 import { countText, sum, verdict } from "../lib/totals.js";
 import { Actions } from "../parts/actions.js";
 import { useData } from "../parts/api.js";
@@ -192,7 +191,7 @@ function Services({ of, isComplete, range, history, registered }) {
           })}</div></td>
           <td class="end number wide">${!isLoaded ? "–" : mainHandler(byName.get(service)) ? counted(ended.ended, "run") : grouped(ended.ended)}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
-          <td class="end number wide">${p95 === null ? "–" : duration(p95)}</td>
+          <td class="end number wide">${percentileText(p95)}</td>
         </tr>`;
       })}</tbody>
     </table>`}<//>

@@ -1,9 +1,8 @@
 // The list of registered services, with their traffic and health.
 
-import { percent, percentile, totalOfService } from "../lib/history.js";
+import { percent, percentile, percentileText, totalOfService } from "../lib/history.js";
 import { KINDS } from "../lib/services.js";
 import { counted, grouped } from "../lib/sizes.js";
-import { duration } from "../lib/times.js";
 import { countText } from "../lib/totals.js";
 import { useData } from "../parts/api.js";
 import { Heading, Missing } from "../parts/basics.js";
@@ -48,7 +47,7 @@ export default function Services() {
           <td class="end number">${inFlight || overview?.is_complete === false ? html`<a href=${address(["invocations"], { view: "flight", service: name })}>${countText(inFlight, overview.is_complete)}</a>` : "–"}</td>
           <td class="end number">${history ? rateText(ended.ended / minutes) : ""}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
-          <td class="end number wide">${p95 === null ? "–" : duration(p95)}</td>
+          <td class="end number wide">${percentileText(p95)}</td>
         </tr>`;
       })}</tbody>
     </table>`}<//>`}

@@ -1,9 +1,8 @@
 // Compares a new version with the previous one, and offers a rollback.
 
 import { useState } from "../vendor/libraries.js";
-import { changes, percent } from "../lib/history.js";
+import { changes, percent, percentileText } from "../lib/history.js";
 import { counted, someOf } from "../lib/sizes.js";
-import { duration } from "../lib/times.js";
 import { areSiblings } from "../lib/versions.js";
 import { useData } from "./api.js";
 import { Ago } from "./basics.js";
@@ -59,5 +58,5 @@ export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false
 /** @param {{ of: import("../lib/history.js").Side }} props */
 function Side({ of: { ended, failed, failing, p95 } }) {
   if (ended + failing === 0) return "no completed calls in the last hour";
-  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} ${failing === 0 ? "failed" : failed === 0 ? "failing" : "failed or failing"}${p95 === null ? "" : `, p95 ${duration(p95)}`}`;
+  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} ${failing === 0 ? "failed" : failed === 0 ? "failing" : "failed or failing"}${p95 === null ? "" : `, p95 ${percentileText(p95)}`}`;
 }

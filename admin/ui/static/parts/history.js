@@ -1,10 +1,10 @@
 // The invocations that finished in the last hour, week or month: a chart, and totals by handler.
 
 import { signal, useComputed, useState } from "../vendor/libraries.js";
-import { byHandler, percent, percentile } from "../lib/history.js";
+import { byHandler, percent, percentile, percentileText } from "../lib/history.js";
 import { barsOf, dateAndTime, failedIn, labelsOf, periodOf, periodText, RANGES, startOf } from "../lib/periods.js";
 import { counted, grouped } from "../lib/sizes.js";
-import { duration, moment } from "../lib/times.js";
+import { moment } from "../lib/times.js";
 import { useData } from "./api.js";
 import { Missing, Name, Trouble } from "./basics.js";
 import { html, lazy } from "./html.js";
@@ -119,7 +119,7 @@ function Totals({ rows, range, hasService }) {
           task && handler !== "run" && html` <span class="tag">schedule</span>`}</td>
         <td class="end number">${grouped(ended)}<span class="narrow"> finished</span></td>
         <td class=${`end number ${failed ? "bad" : "muted"}`}>${percent(failed, ended)}${failed > 0 && ` (${grouped(failed)})`}<span class="narrow"> failed</span></td>
-        ${[0.5, 0.95].map((share, index) => html`<td class="end number"><span class="narrow">${index ? "p95" : "median"} </span>${duration(percentile(durations, share) ?? 0)}</td>`)}
+        ${[0.5, 0.95].map((share, index) => html`<td class="end number"><span class="narrow">${index ? "p95" : "median"} </span>${percentileText(percentile(durations, share))}</td>`)}
       </tr>`;
     })}</tbody>
   </table>

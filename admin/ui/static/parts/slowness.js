@@ -1,6 +1,6 @@
 // Latency percentiles and breakdowns by handler, with the slowest steps and invocations.
 
-import { KINDS, percent, percentile, slowestSteps, spentAt, total } from "../lib/history.js";
+import { KINDS, percent, percentile, percentileText, slowestSteps, spentAt, total } from "../lib/history.js";
 import { grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
 import { Ago } from "./basics.js";
@@ -37,7 +37,7 @@ function Handler({ name, service, of }) {
       ${index === 0 && html`<th scope="rowgroup" rowspan=${SHARES.length}><a href=${address(["services", service, name])}>${name}</a>
         <p class="muted">${grouped(of.ended)} finished${of.failed > 0 && html`, <span class="bad">${percent(of.failed, of.ended)} failed</span>`}</p></th>`}
       <td class="muted">${title}</td>
-      <td class="end number">${ms === null ? "–" : duration(ms)}</td>
+      <td class="end number">${percentileText(ms)}</td>
       ${KINDS.map(({ name: field }) => html`<td class="end number wide muted">${spent && spent[field] >= 1 ? duration(spent[field]) : "–"}</td>`)}
     </tr>`;
   })}</tbody>`;
