@@ -32,6 +32,10 @@ _FLAGS = {"has_incomplete_saga": "saga incomplete", "moved": "moved to new code"
 _CELL_WIDTH_MAX = 120
 # Status reasons that add nothing to the status itself.
 _OBVIOUS = ("working", "succeeded")
+_EXPIRY_NOTE = (
+    "Finished invocations may have expired. "
+    "By default, failures are kept for a week, and the others for a day."
+)
 
 
 @click.group(cls=CommandGroup, aliases={"restart-as-new": "rerun"})
@@ -144,6 +148,10 @@ def list_(
             ),
             cell_width_max=_CELL_WIDTH_MAX,
         )
+        # Without the note, last week's successful calls would seem never to have run.
+        includes_finished = not status or "completed" in status or "result" in query
+        if includes_finished and (since is not None or not rows):
+            print_message(_EXPIRY_NOTE)
 
     context.emit({**document, "invocations": rows}, show)
     if "cursor" in document:

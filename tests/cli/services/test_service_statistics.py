@@ -67,3 +67,23 @@ def test_since_refers_to_the_creation_unless_outcomes_are_selected(
     terminal.type("invocations", "list", "--since", "7d", *options, "--admin-url", admin.url)
     ((_, path),) = admin.requests
     assert f"{parameter}=" in path and path.count("_after=") == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "count", "is_noted"),
+    [
+        ("--key order-17", 0, True),
+        ("--status succeeded --label customer=ada", 0, True),
+        ("--since 7d", 1, True),
+        ("--key order-17", 1, False),
+        ("--status paused --since 7d", 0, False),
+        ("--key order-17 --json", 0, False),
+    ],
+)
+def test_list_notes_that_finished_invocations_may_have_expired(
+    terminal: Terminal, admin: FakeAdminServer, options: str, count: int, is_noted: bool
+) -> None:
+    rows = [{"id": "inv_1", "key": "order-17", "status": "running"}] * count
+    admin.documents = defaultdict(lambda: (200, {"invocations": rows}))
+    done = terminal.type("invocations", "list", *options.split(), "--admin-url", admin.url)
+    assert (done.code, "may have expired" in done.err) == (0, is_noted)

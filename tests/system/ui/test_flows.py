@@ -410,6 +410,7 @@ def test_invocations_between_two_times_are_listed(visitor: Visitor, running: Run
     assert page.locator("#new-rows").count() == 0
     page.get_by_label("To", exact=True).fill("2020-01-02T00:00")
     page.get_by_text("No matching invocations.").wait_for()
+    page.get_by_text("may have expired").wait_for()
     page.get_by_role("link", name="without before:").click()
     page.get_by_role("link", name=re.compile("Payments")).first.wait_for()
 
