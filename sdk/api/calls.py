@@ -153,8 +153,11 @@ class Sent(Generic[R]):
     async def result(self) -> R:
         """Waits for the invocation to complete and returns its result.
 
+        A result expires a day after its invocation completes, by default. If you need it after a
+        longer wait, start a task that awaits it before that wait.
+
         Raises:
-            TerminalError: The invocation failed or was cancelled.
+            TerminalError: The invocation failed or was cancelled, or its result has expired.
         """
         target = await self.id()
         journal = self._attempt.journal
