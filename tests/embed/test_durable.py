@@ -192,6 +192,28 @@ def test_schedules_run_before_any_handler(durable: Durable) -> None:
     assert len(mails.calls) == 3
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("deadline", "runs"), [(None, 1), (timedelta(hours=6), 3)])
+def test_scheduled_run_that_polls_forever_blocks_later_runs_until_its_deadline(
+    durable: Durable, deadline: timedelta | None, runs: int
+) -> None:
+    async def collect() -> None:
+        await send_mail(1, "")
+        for _ in count():
+            await asyncio.sleep(4 * 3600)
+
+    mails = durable.stub(send_mail)
+    exports = Service("NightlyExports")
+    exports.handler(schedule="0 2 * * *", deadline=deadline)(collect)
+    durable.serve(exports)
+    try:
+        durable.run_schedules()
+        durable.advance(days=3)
+    finally:
+        declared.remove(exports)
+    assert len(mails.calls) == runs
+
+
 def test_stub_may_deliver_a_webhook(durable: Durable) -> None:
     durable.stub(send_mail, lambda _, id: durable.resolve(id, True))
     assert durable.run(ask).result is True
