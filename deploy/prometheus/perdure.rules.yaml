@@ -10,7 +10,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is not responding"
-          description: "Start the node. Its log shows why it exited. Error LOG0007 means that the metadata was rolled back: restore its newest copy, never an older one."
+          description: "Start the node. If its log doesn't show why it exited, check the system log for out-of-memory kills. Error LOG0007 means that the metadata was rolled back: restore its newest copy, never an older one."
       - alert: PerdureClusterMissing
         # A target that has left service discovery has no `up` series, so PerdureNodeDown misses it.
         expr: max by (cluster_name) (last_over_time(perdure_build_info[6h])) unless max by (cluster_name) (perdure_build_info)
@@ -24,7 +24,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.node_name }} has restarted more than three times in 30 minutes"
-          description: "Check the node's log to see why it exited."
+          description: "Check the node's log to see why it exited. A process that is killed logs nothing, so also look for out-of-memory kills and failed liveness probes."
       - alert: PerdurePartitionHalted
         expr: perdure_partitions_halted > 0
         labels: { severity: page }
