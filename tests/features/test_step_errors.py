@@ -1,6 +1,7 @@
 """A step's final failure keeps its exception's class, message, line and traceback."""
 
 import asyncio
+import logging
 import pickle
 
 import pytest
@@ -121,3 +122,23 @@ def test_huge_or_invalid_text_is_stored_in_a_small_failure():
 def test_failure_of_an_earlier_release_has_no_description():
     error = restore_step_error(TerminalError("KeyError: 'total'"), payloads_for(None))
     assert (error.exception_type, error.caused_by(KeyError)) == ("", False)
+
+
+def test_logging_filter_that_raises_fails_the_attempt(durable, monkeypatch):
+    errors = [LookupError("request_id")]
+
+    def add_request_id(record):
+        if errors:
+            raise errors.pop()
+        return True
+
+    @step
+    async def fetch() -> str: ...
+
+    @invoices.handler
+    async def download() -> str:
+        return await fetch()
+
+    durable.stub(fetch, "invoice", fails=[ConnectionError()])
+    monkeypatch.setattr(logging.getLogger("perdure.handlers"), "filters", [add_request_id])
+    assert (durable.run(download).result, errors) == ("invoice", [])
