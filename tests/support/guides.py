@@ -7,6 +7,8 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from datetime import datetime
+from importlib.machinery import SourceFileLoader
+from importlib.util import module_from_spec, spec_from_loader
 from textwrap import indent
 from types import ModuleType
 from typing import Annotated, Any
@@ -114,7 +116,8 @@ def open_guide(monkeypatch: pytest.MonkeyPatch) -> Open:
     monkeypatch.setattr("perdure.sdk.api.handlers.declared", [])  # isolates the examples' services
 
     def open_page(page: str) -> Guide:
-        module = ModuleType("guide")
+        # Python 3.15 warns when it formats a traceback through a module without a loader.
+        module = module_from_spec(spec_from_loader("guide", SourceFileLoader("guide", page)))
         monkeypatch.setitem(sys.modules, module.__name__, module)
         return Guide(page, module)
 
