@@ -51,8 +51,7 @@ async def pay(cents: int) -> int: ...
 def test_server_continues_what_a_killed_program_has_begun(tmp_path: Path) -> None:
     program = tmp_path / "payments.py"
     program.write_text(_PROGRAM)
-    server = ServerProcess(tmp_path / "server")
-    server.command[server.command.index("n1")] = Config().node_name  # as without this option
+    server = ServerProcess(tmp_path / "server", node_name=Config().node_name)
     command = [sys.executable, str(program), str(server.base_dir)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as embedded:
         assert embedded.stdout is not None
