@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tools.repository import ROOT
 
 _BLOCKS = ("body", "orelse", "finalbody", "handlers", "cases")
+_INSTALLED = {"node_modules", ".cache"}  # The benchmarks install other systems in bench/.cache.
 
 
 class Function(NamedTuple):
@@ -36,12 +37,12 @@ class Outline(NamedTuple):
 
 @cache
 def python_files(*folders: str) -> list[Path]:
-    """Returns the Python files below folders of the repository, except for generated ones."""
+    """Returns the Python files below folders of the repository, except generated and installed ones."""
     return [
         path
         for folder in folders
         for path in sorted((ROOT / folder).rglob("*.py"))
-        if "_pb2" not in path.name and "node_modules" not in path.parts
+        if "_pb2" not in path.name and _INSTALLED.isdisjoint(path.relative_to(ROOT).parts)
     ]
 
 
