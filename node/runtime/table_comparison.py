@@ -190,12 +190,16 @@ class TableComparer:
     async def _compute(
         self, partition: int, lsn: int, snapshot: Snapshot, meta: bytes | None
     ) -> None:
-        loop, digest = asyncio.get_running_loop(), TableDigest(snapshot)
+        digest = TableDigest(snapshot)
+
+        def read_chunk() -> float | None:
+            # Timed on the thread, so that waiting for it doesn't lengthen the pause.
+            began = self._clock.monotonic()
+            return self._clock.monotonic() - began if digest.read_chunk() else None
+
         try:
-            began = loop.time()
-            while await self._reader.run(digest.read_chunk):
-                await asyncio.sleep((loop.time() - began) * (1 / DIGEST_SHARE - 1))
-                began = loop.time()
+            while (took_s := await self._reader.run(read_chunk)) is not None:
+                await asyncio.sleep(took_s * (1 / DIGEST_SHARE - 1))
             # Growing the map replaces snapshots.
             is_whole = await self._reader.run(partial(snapshot.get, META_KEY)) == meta
         except PerdureError:

@@ -105,6 +105,21 @@ def test_event_loop_runs_while_the_tables_are_read(run: Run) -> None:
     run(check)
 
 
+def test_waiting_for_the_thread_does_not_lengthen_a_digests_pause(run: Run, monkeypatch) -> None:
+    async def check(node: Node) -> None:
+        transfer = node.start_transfer()
+        await node.wait_for_read()
+        digest = node.start_digest()
+        await asyncio.sleep(0)  # Its first read is now queued behind the transfer's.
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + 3_600)
+        node.gate.set()
+        await asyncio.wait_for(asyncio.gather(digest, transfer), GATE_SECONDS)
+        assert node.replica.digest is not None
+
+    run(check)
+
+
 def test_store_stays_usable_during_a_read(run: Run) -> None:
     async def check(node: Node) -> None:
         transfer = node.start_transfer()
