@@ -84,8 +84,8 @@ def check_journals(world: EngineHarness) -> None:
             (int.from_bytes(key), entry.payload.hex(), len(entry.payload))
             for key, entry in reversed(entries)
         ]
-        # Only the invocation's own rows are read.
-        assert found.rows_read == len(entries)
+        # Only the invocation's own rows are read: its entries, and the row that locates them.
+        assert found.rows_read == len(entries) + 1
         found = run_sql(world, f"select * from sys_invocation_status where id = '{text}'")
         assert found.rows_read <= 2  # its row, and the result when it failed
         events = world.partition_for(id).store.events.scan(id)
