@@ -76,11 +76,13 @@ def test_repaired_follower_runs_calls_as_leader(tmp_path: Path, find) -> None:
 
     async def play() -> None:
         async with under_load(tmp_path, cluster, first) as ledger:
+            ledger.stop()  # On a slow machine, its rows would fill pages that are read at startup.
             await _fill_tables(first)
             leader = await until(lambda: _find_leader(first), timeout=SECONDS)
             follower = next(node for node in others if node.node_name != leader)
             await succeed(first, "cluster wait")
             await asyncio.to_thread(follower.terminate)
+            ledger.start()
             await find(follower)
             await follower.wait_healthy(SECONDS)
             await succeed(first, "cluster wait")
