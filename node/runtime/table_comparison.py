@@ -198,7 +198,7 @@ class TableComparer:
             return self._clock.monotonic() - began if digest.read_chunk() else None
 
         try:
-            while (took_s := await self._reader.run(read_chunk)) is not None:
+            while (took_s := await self._reader.run(read_chunk)) is not None:  # noqa: ASYNC110
                 await asyncio.sleep(took_s * (1 / DIGEST_SHARE - 1))
             # Growing the map replaces snapshots.
             is_whole = await self._reader.run(partial(snapshot.get, META_KEY)) == meta

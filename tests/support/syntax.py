@@ -37,7 +37,7 @@ class Outline(NamedTuple):
 
 @cache
 def python_files(*folders: str) -> list[Path]:
-    """Returns the Python files below folders of the repository, except generated and installed ones."""
+    """Returns the Python files below some folders, except for generated and installed ones."""
     return [
         path
         for folder in folders
