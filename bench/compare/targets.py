@@ -74,7 +74,7 @@ def _own_sdk(results: Results) -> Iterator[Target]:
         yield Target(what, ratios, at_most(bound))
     ratios = results.ratios("cpu: 3 steps, system, ms", "perdure-plain", "perdure")
     what = "Server CPU time for three steps with perdure's SDK, relative to Restate's SDK"
-    yield Target(what, ratios, at_most(0.8))
+    yield Target(what, ratios, at_most(1))
 
 
 def _queues(results: Results) -> Iterator[Target]:

@@ -2,9 +2,12 @@
 
 import pytest
 from bench.compare import pages
+from bench.compare.__main__ import PUBLISHED_FIGURES
 from bench.compare.targets import CROWD_RATE, list_targets
 from bench.compare.turns import SIZES, list_turns, on_volume
+from bench.report import read_figures
 from bench.results import Results
+from tools.repository import ROOT
 
 _START = "start: process to first result, s"
 
@@ -60,3 +63,17 @@ def test_bulk_enqueue_is_compared_with_each_measured_queue():
     celery, procrastinate = list_targets(_results("queue: enqueue in bulk, /s", rates))
     assert (celery.values, celery.verdict) == ([2], "met")
     assert (procrastinate.values, procrastinate.verdict) == ([0.5], "not met")
+
+
+@pytest.mark.parametrize(
+    ("page", "format_table"),
+    [
+        ("README.md", pages.format_headline),
+        ("docs/benchmarks.md", pages.format_headline),
+        ("docs/benchmarks.md", pages.format_details),
+        ("docs/benchmarks.md", pages.format_typescript),
+        ("bench/targets.md", pages.format_targets),
+    ],
+)
+def test_published_tables_match_the_published_figures(page, format_table):
+    assert format_table(read_figures(PUBLISHED_FIGURES)) in (ROOT / page).read_text()
