@@ -26,13 +26,8 @@ def damage_header(file: Path) -> None:
         opened.write(bytes(2 * mmap.PAGESIZE))
 
 
-def damage_large_values(file: Path) -> None:
-    """Flips a bit in each page that is nearly full of data. The file still opens."""
-    content = bytearray(file.read_bytes())
-    size = mmap.PAGESIZE
-    pages = range(2 * size, len(content), size)
-    full = [at for at in pages if content.count(0, at, at + size) < size // 10]
-    assert full
-    for at in full:
-        content[at + size * 3 // 4] ^= 4
-    file.write_bytes(content)
+def damage_value(file: Path, excerpt: bytes) -> None:
+    """Flips a bit in every copy of a part of a value, which must be stored uncompressed."""
+    content = file.read_bytes()
+    assert excerpt in content
+    file.write_bytes(content.replace(excerpt, bytes([excerpt[0] ^ 4]) + excerpt[1:]))

@@ -1,6 +1,7 @@
 """A node repairs its damaged table file, however it finds the damage, and then serves calls."""
 
 import asyncio
+import base64
 import random
 import signal
 from pathlib import Path
@@ -9,26 +10,35 @@ import pytest
 from tests.support.calls import request
 from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import until
-from tests.support.table_damage import damage_branch_pages, damage_header, damage_large_values
+from tests.support.table_damage import damage_branch_pages, damage_header, damage_value
 from tests.system.process.counters import SECONDS, Counters, run_on, succeed, under_load
 
 pytestmark = pytest.mark.long
 
 _TABLES = "partitions/0/data.mdb"
 _KEY = {"idempotency-key": "timed"}  # retains the result
+# Incompressible, and so large that key scans and changes to its neighbours skip it.
+_LARGE = base64.b64encode(random.Random(0).randbytes(3_000))
 
 
 async def _fill_tables(node: ClusterNode) -> None:
-    """Stores incompressible rows that nothing but a verification reads."""
-    dice = random.Random(0)
-    for key in range(60):
-        headers = {"x-padding": dice.randbytes(500).hex()}
+    """Stores enough rows for branch pages, and one that nothing but a verification reads."""
+    dice = random.Random(1)
+    paddings = [*(dice.randbytes(500).hex() for _ in range(60)), _LARGE.decode()]
+    for key, padding in enumerate(paddings):
+        headers = {"x-padding": padding}
         path = f"/Counter/later-{key}/add/send?delay=1d"
         assert (await request(node.ingress_port, "POST", path, headers=headers)).status == 202
 
 
 async def _find_leader(node: ClusterNode) -> str | None:
     return (await request(node.admin_port, "GET", "/perdure/partitions/0")).json().get("leader")
+
+
+async def _compare_tables(node: ClusterNode) -> bool:
+    """Returns False if the node declines, as it does until it has heard from all of its peers."""
+    _, document, _ = await run_on(node, "log verify")
+    return "tables" in document["verifications"][0]
 
 
 async def _find_at_startup(node: ClusterNode) -> None:
@@ -44,10 +54,10 @@ async def _find_after_crash(node: ClusterNode) -> None:
 
 
 async def _find_while_following(node: ClusterNode) -> None:
-    damage_large_values(node.data / _TABLES)
+    damage_value(node.data / _TABLES, _LARGE[100:116])
     node.start()
     await node.wait_healthy(SECONDS)
-    await run_on(node, "log verify")
+    await until(lambda: _compare_tables(node), timeout=SECONDS)
     await node.wait_logged("partition.halted", SECONDS)
 
 
@@ -76,13 +86,11 @@ def test_repaired_follower_runs_calls_as_leader(tmp_path: Path, find) -> None:
 
     async def play() -> None:
         async with under_load(tmp_path, cluster, first) as ledger:
-            ledger.stop()  # On a slow machine, its rows would fill pages that are read at startup.
             await _fill_tables(first)
             leader = await until(lambda: _find_leader(first), timeout=SECONDS)
             follower = next(node for node in others if node.node_name != leader)
             await succeed(first, "cluster wait")
             await asyncio.to_thread(follower.terminate)
-            ledger.start()
             await find(follower)
             await follower.wait_healthy(SECONDS)
             await succeed(first, "cluster wait")
