@@ -6,6 +6,7 @@ talks to the node's own TCP stack, and nobody closes a connection to a machine t
 
 import asyncio
 import subprocess
+from collections import Counter
 from collections.abc import Sequence
 
 from tests.support.calls import NoResponse, request
@@ -19,7 +20,8 @@ from bench.soak.timeline import Timeline
 TOOLS = ("nft", "ss")
 # Nothing listens here, so connections are refused while no node is ready.
 URL = f"http://{GATEWAY_ADDRESS}:{INGRESS}"
-_CHECK_SECONDS = 3.0  # both the interval and the timeout
+# The readiness probe of deploy/kubernetes. With a stricter one, packet loss can remove every node.
+_PERIOD_SECONDS, _TIMEOUT_SECONDS, _FAILURE_THRESHOLD = 2, 5, 2
 
 
 class Balancer:
@@ -32,10 +34,11 @@ class Balancer:
         self._nodes = nodes
         self._timeline = timeline
         self._unready = set[str]()
+        self._failures = Counter[str]()  # consecutive failed probes, by node
         self._route()
 
     def are_all_ready(self) -> bool:
-        return not self._unready
+        return not self._failures.total()
 
     async def check_readiness(self, done: asyncio.Event) -> None:
         await asyncio.gather(*(self._follow(node, done) for node in self._nodes))
@@ -43,17 +46,18 @@ class Balancer:
     async def _follow(self, node: Container, done: asyncio.Event) -> None:
         while not done.is_set():
             try:
-                async with asyncio.timeout(_CHECK_SECONDS):
+                async with asyncio.timeout(_TIMEOUT_SECONDS):
                     response = await request(node.ports[INGRESS], "GET", "/ready")
                 problem = "" if response.status == 200 else repr(response.body)
             except (NoResponse, TimeoutError) as error:
                 problem = repr(error)
-            if (node.name in self._unready) != bool(problem):
+            self._failures[node.name] = self._failures[node.name] + 1 if problem else 0
+            if (node.name in self._unready) != (self._failures[node.name] >= _FAILURE_THRESHOLD):
                 self._unready ^= {node.name}
                 self._route()
                 state = f"not ready: {problem}" if problem else "ready"
                 self._timeline.note(f"{node.name} is {state}", is_printed=False)
-            await pause(done, _CHECK_SECONDS)
+            await pause(done, _PERIOD_SECONDS)
 
     def _route(self) -> None:
         is_alone = len(self._nodes) == 1  # Clients would connect to such a node directly.
