@@ -6,6 +6,8 @@ GROWTH_MAX = 0.05
 # Expiry, trimming and the deletion of backups take up to ten minutes to reach a steady state.
 JUDGED_MINUTES_MIN = 30
 MARGINS = {
+    "node-1 objects": 0,
+    "node-1 malloc MB": 2,
     "node-1 server MB": 5,
     "node-1 metadata MB": 2,
     "node-1 server fds": 20,
@@ -21,10 +23,10 @@ MARGINS = {
 }
 """The columns that are judged, and the growth that each is allowed even if it exceeds 5%."""
 
-# The log holds everything since the oldest retained set, so it is a sawtooth as high as its floor.
-# Its dips depend on when the faults let sets be taken. It has grown only if it no longer returns to
-# what was typical before.
-_SAWTOOTHS = ("log records",)
+# These columns depend on the timing of the faults. They have grown only if they no longer return to
+# what was typical before. The log holds everything since the oldest retained set, so it is a
+# sawtooth as high as its floor. Resident memory steps up after each higher peak (see heap.py).
+_COMPARED_WITH_MEDIAN = ("log records", "node-1 server MB")
 
 Sample = dict[str, float]
 """Values by column. Whatever a fault has made unreachable is missing, except for ``_TOTALS``."""
@@ -38,7 +40,8 @@ def find_growth(samples: list[Sample], columns: Sequence[str]) -> list[str]:
     _, middle, last = _thirds(samples)
     findings = []
     for name in columns:
-        before = _percentile(middle, name, 50) if name in _SAWTOOTHS else _floor(middle, name)
+        is_uneven = name in _COMPARED_WITH_MEDIAN
+        before = _percentile(middle, name, 50) if is_uneven else _floor(middle, name)
         after = _floor(last, name)
         if before is None or after is None:
             findings.append(f"{name} couldn't be measured")

@@ -15,6 +15,7 @@ from tests.system.process.driver import RunOptions
 from bench.apps import soak_orders
 from bench.footprint import read_footprint
 from bench.processes import ROOT, BenchFailed
+from bench.soak.heap import FOLDER_VARIABLE
 from bench.soak.timeline import Timeline
 
 METRICS = 5122
@@ -32,6 +33,9 @@ class SoakCluster(ClusterView):
         folder, names = timeline.folder, [f"node-{number + 1}" for number in range(node_count)]
         self.ledger = folder / "ledger"
         self.ledger.mkdir()
+        self.heaps = folder / "heaps"
+        self.heaps.mkdir()
+        self.heaps.chmod(0o777)  # The nodes don't run as root.
         self.release = 0
         self._program = folder / "program" / "orders.py"
         self._program.parent.mkdir()
@@ -127,6 +131,7 @@ class SoakCluster(ClusterView):
                 **settings,
                 "PERDURE_SNAPSHOTS__INTERVAL": "1m",
                 "PERDURE_WORKER__PARTITION_COUNT": str(PARTITIONS),
+                FOLDER_VARIABLE: str(self.heaps),
                 "SOAK_LEDGER": str(self.ledger),
                 "PYTHONPATH": str(ROOT),
             },

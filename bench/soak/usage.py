@@ -20,6 +20,7 @@ from tests.system.namespaces.machine import Container, NamespaceError
 from bench.footprint import MB, disk_mb, read_footprint
 from bench.soak.balancer import count_client_connections
 from bench.soak.growth import Sample
+from bench.soak.heap import read_heap
 from bench.soak.nodes import METRICS, PARTITIONS, S3, SoakCluster
 from perdure.node.snapshots.formats.snapshot_format import manifest_key
 
@@ -40,6 +41,7 @@ class Sampler:
     def __init__(self, cluster: SoakCluster) -> None:
         self._nodes = cluster.nodes
         self._timeline = cluster.timeline
+        self._heaps = cluster.heaps
         # The last reading of every process that has ever run, so that restarts lose no CPU time.
         self._cpu_s = {"server": dict[int, float](), "worker": dict[int, float]()}
         settings = cluster.nodes[0].service.environment
@@ -73,6 +75,7 @@ class Sampler:
         pages = await asyncio.gather(*map(_read_metrics, self._nodes))
         first = self._nodes[0]
         columns = _sample_node(first, pages[0], count_client_connections(first))
+        columns |= read_heap(self._heaps, first.name)
         sample |= {f"{first.name} {name}": value for name, value in columns.items()}
         held = _values("".join(pages), "perdure_cluster_partition_held_records")
         if len(held) == PARTITIONS:  # Otherwise, a leader is changing.

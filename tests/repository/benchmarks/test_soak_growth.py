@@ -1,12 +1,15 @@
 """The soak distinguishes a leak from a warm-up, a sawtooth and an outage."""
 
+import platform
+import socket
 from importlib import import_module
 
 import pytest
 from bench.soak.growth import find_growth, format_thirds
+from bench.soak.heap import read_heap, write_heap
 from bench.soak.server import TIMERS_MS
 
-MEMORY = "node-1 server MB"
+MEMORY = "node-1 malloc MB"
 
 
 @pytest.mark.parametrize(
@@ -18,7 +21,7 @@ MEMORY = "node-1 server MB"
         pytest.param(lambda n: 50 if 150 < n < 155 else 200, False, id="outage"),
         pytest.param(lambda n: 200 + 9 * (n >= 200), False, id="within five percent"),
         pytest.param(lambda n: 200 + 11 * (n >= 200), True, id="beyond five percent"),
-        pytest.param(lambda n: 20 + 4 * (n >= 200), False, id="within the margin"),
+        pytest.param(lambda n: 20 + 1.5 * (n >= 200), False, id="within the margin"),
     ],
 )
 def test_only_a_rising_floor_fails(memory, has_grown):
@@ -40,6 +43,33 @@ def test_only_a_rising_floor_fails(memory, has_grown):
 def test_log_has_grown_only_if_it_stays_above_its_earlier_median(records, has_grown):
     samples = [{"log records": records(n)} for n in range(301)]
     assert bool(find_growth(samples, ["log records"])) == has_grown
+
+
+@pytest.mark.parametrize(
+    ("resident", "has_grown"),
+    [
+        pytest.param(lambda n: 137 + 8 * (n > 120) + 4 * (n > 190), False, id="higher peaks"),
+        pytest.param(lambda n: 137 + n / 5, True, id="leak"),
+    ],
+)
+def test_resident_memory_has_grown_only_if_it_stays_above_its_earlier_median(resident, has_grown):
+    samples = [{"node-1 server MB": resident(n)} for n in range(301)]
+    assert bool(find_growth(samples, ["node-1 server MB"])) == has_grown
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+def test_heap_counts_small_and_large_objects_until_they_are_freed(tmp_path):
+    def measure():
+        write_heap(tmp_path)
+        return read_heap(tmp_path, socket.gethostname())
+
+    assert read_heap(tmp_path, socket.gethostname()) == {}
+    leaked = [[object() for _ in range(200_000)], [bytes(10_000) for _ in range(2_000)]]
+    held = measure()
+    leaked.clear()
+    freed = measure()
+    assert held["objects"] - freed["objects"] > 190_000
+    assert held["malloc MB"] - freed["malloc MB"] > 19
 
 
 def test_column_without_samples_fails():
