@@ -3,6 +3,7 @@
 import re
 from functools import cache
 
+from tests.support.syntax import is_installed
 from tools.repository import ROOT, SOURCES
 
 FOLDERS = (*SOURCES, "tests", "tools", "bench", "examples", "deploy", "docs")
@@ -21,7 +22,7 @@ def _texts() -> dict[str, str]:
     return {
         path.relative_to(ROOT).as_posix(): path.read_text()
         for path in found
-        if "node_modules" not in path.parts
+        if not is_installed(path)
     }
 
 

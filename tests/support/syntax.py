@@ -42,8 +42,13 @@ def python_files(*folders: str) -> list[Path]:
         path
         for folder in folders
         for path in sorted((ROOT / folder).rglob("*.py"))
-        if "_pb2" not in path.name and _INSTALLED.isdisjoint(path.relative_to(ROOT).parts)
+        if "_pb2" not in path.name and not is_installed(path)
     ]
+
+
+def is_installed(path: Path) -> bool:
+    """Returns whether a file in the checkout belongs to another project."""
+    return not _INSTALLED.isdisjoint(path.relative_to(ROOT).parts)
 
 
 def parse(path: Path) -> ast.Module:
