@@ -20,9 +20,11 @@ BUG = t.Check(20, t.Step(1, "broken"))
 TARGETS = ["service", "object", "workflow"]
 
 
-def play(*body: t.Node, during: tuple[Action, ...] = (), seed: int = 0) -> Report:
+def play(
+    *body: t.Node, during: tuple[Action, ...] = (), seed: int = 0, deadline: float | None = None
+) -> Report:
     """Asserts that all invariants hold if the operator continues a handler with this body."""
-    story = s.Story(t.Call(1, body))
+    story = s.Story(t.Call(1, body, deadline=deadline))
     report = simulate(s.Scenario((story,), continues_first=True, while_continuing=during), seed)
     assert not report.violations, report.ledger.format()
     return report
@@ -57,6 +59,15 @@ def test_a_failing_handler_waits_only_while_results_arrive(seconds, attempts: in
     bookings = (t.Book(3 + index, t.Step(each)) for index, each in enumerate(seconds))
     report = play(t.Gather(2, (BUG, *bookings)))
     assert sum(work.action == "book" for work in report.ledger.work) == attempts
+
+
+@pytest.mark.parametrize(("deadline", "attempts"), [(8, 2), (4.5, 3), (3, 4)])
+def test_a_failing_handler_stops_waiting_before_its_deadline(deadline, attempts: int) -> None:
+    bookings = t.Book(3, t.Step(2.5)), t.Book(4, t.Step(4))
+    report = play(t.Gather(2, (BUG, *bookings)), deadline=deadline)
+    assert sum(work.action == "book" for work in report.ledger.work) == attempts
+    assert report.cases[CONTINUED] == 1
+    assert report.cases["continuing-keeps-late-steps"] == 4 - attempts
 
 
 def test_a_continued_refund_call_gets_new_attempts_with_the_same_key() -> None:

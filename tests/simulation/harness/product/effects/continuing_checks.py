@@ -21,6 +21,7 @@ CONTINUED, CALLEES, NOT_CONTINUED = "continued", "continued-callees", "not-conti
 
 _FAILURES = ("TerminalError", "StepFailed")
 _QUIET_S, _WAIT_MAX_S = 2, 10  # how long a failing handler waits for a result, and in all
+_BEFORE_DEADLINE_S = 1  # when it stops waiting if its invocation has a deadline
 _MARGIN_S = 0.05
 
 
@@ -117,11 +118,10 @@ def continuing_keeps_late_steps(history: History) -> Verdicts:
         failed_at, undone = old.when("failed", old.place), _find_undone(history, old, new)
         if old.detail("failed", old.place) == CANCELLED or history.was_cut_short(old):
             continue
-        if history.calls[old.place].deadline:  # The handler stops waiting shortly before it.
-            continue
+        limit = min(failed_at + _WAIT_MAX_S, history.record(old).deadline - _BEFORE_DEADLINE_S)
         due = failed_at + _QUIET_S
         for work in sorted(_find_attempts(history, old), key=lambda each: each.ended):
-            is_late = failed_at < work.ended < min(due, failed_at + _WAIT_MAX_S) - _MARGIN_S
+            is_late = failed_at < work.ended < min(due, limit) - _MARGIN_S
             if is_late and work.outcome == "done" and ("raised", work.place) not in old.notes:
                 due = work.ended + _QUIET_S
                 if work.place not in undone:
