@@ -22,6 +22,7 @@ from bench.cluster import backup, capacity, latency, split
 from bench.cluster.clusters import Cluster, Perdure, Reference
 from bench.cluster.rows import HEADER, Row
 from bench.cluster.sites import Zones
+from bench.intervals import ROUNDS_MIN, Verdict
 from bench.machine import describe_machine
 from bench.processes import ROOT, BenchFailed, SystemUnavailable
 from bench.systems.restate_sdk import reference_binary, write_bytecode
@@ -65,7 +66,7 @@ class Report:
             file.write(f"{line}\n")
 
     def add(self, row: Row) -> None:
-        self.has_passed &= not row.is_missed
+        self.has_passed &= row.verdict is not Verdict.NOT_MET
         self.write(row.render(self._reference.get(row.what)))
 
     def add_reference(self, row: Row) -> None:
@@ -144,9 +145,9 @@ def _parse() -> argparse.Namespace:
     add("--backup-seconds", type=float, default=50.0, help="backup: duration of each condition")
     sizes = ["3", "7", "12", "7x28"]
     add("--sizes", nargs="+", default=sizes, help="capacity: NODES or NODESxPARTITIONS")
-    add("--turns", type=int, default=3, help="capacity, surge, overhead: turns per kind of call")
+    add("--turns", type=int, default=ROUNDS_MIN, help="capacity, surge, overhead: turns per load")
     add("--commit", default="369d2893", help="overhead: the commit to compare with (0.5.0)")
-    add("--pairs", type=int, default=5, help="overhead: pairs of new clusters")
+    add("--pairs", type=int, default=ROUNDS_MIN, help="overhead: pairs of new clusters")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(_PARTS):
         parser.error(f"unknown parts: {', '.join(sorted(unknown))}")

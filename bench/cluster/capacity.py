@@ -17,7 +17,6 @@ from bench.against import check_imports, export_commit, import_from
 from bench.cluster.clusters import INGRESS, Perdure, UnrelatedNodes, in_parallel
 from bench.cluster.rows import Row
 from bench.cluster.sites import Loopback
-from bench.intervals import estimate_median
 from bench.loadgen import Load, drive_together
 from bench.processes import ROOT, BenchFailed
 from bench.systems.restate_sdk import write_bytecode
@@ -91,8 +90,7 @@ def surge(work: Path, options: argparse.Namespace) -> Iterator[Row]:
             _take_turn(system, _WARM_UP_CALLS)
         ratios = [_surge_ms(cluster) / _surge_ms(unrelated) for _ in range(options.turns)]
     what = "three nodes in a surge: CPU per call, relative to unrelated nodes"
-    note = f"by turn: {' '.join(f'{ratio:.2f}' for ratio in ratios)}"
-    yield Row(what, median(ratios), _SURGE_RATIO_MAX, note=note)
+    yield Row.of_rounds(what, ratios, _SURGE_RATIO_MAX)
 
 
 def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
@@ -116,10 +114,8 @@ def overhead(work: Path, options: argparse.Namespace) -> Iterator[Row]:
                 turns = [in_parallel(turn, (old, new)) for _ in range(options.turns)]
                 found.append(median(sum(b.cpu_ms) / sum(a.cpu_ms) for a, b in turns) - 1)
     for has_key, found in changes.items():
-        change = estimate_median(found)
         what = f"three nodes against {options.commit}: CPU per call {_kind(has_key)}, %"
-        note = f"{change.low:+.1%} to {change.high:+.1%}, {len(found)} pairs"
-        yield Row(what, change.middle * 100, _OVERHEAD_PERCENT_MAX, note=note)
+        yield Row.of_rounds(what, [change * 100 for change in found], _OVERHEAD_PERCENT_MAX)
 
 
 def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
@@ -139,9 +135,9 @@ def _compare(single: Perdure, cluster: Perdure, turns: int) -> Iterator[Row]:
                 one.busiest_per_worker_ms(single_idle) / many.busiest_per_worker_ms(idle)
             )
             plain.append(max(one.nodes_ms(single_idle)) / max(many.nodes_ms(idle)))
-        yield Row(
+        yield Row.of_rounds(
             f"{title}: capacity {_kind(has_key)}, single nodes",
-            median(corrected),
+            corrected,
             at_least=None if has_key else _CAPACITY_MIN.get(size),
             note=f"{median(plain):.2f} without the correction for shared cores",
         )

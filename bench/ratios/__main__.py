@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from bench import sandbox
+from bench.intervals import Verdict
 from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
 from bench.ratios import calls, retries, sends, storage, tasks, timers
@@ -76,7 +77,7 @@ def _run(options: argparse.Namespace, folder: Path) -> int:
                 say(name)
                 try:
                     for row in MEASUREMENTS[name](run):
-                        say(f"  {row.what}: {row.ratio:.2f}")
+                        say(f"  {row.what}: {row.format_ratio()}")
                         rows.append(row)
                 except (BenchFailed, OSError, TerminalError, Unreachable) as error:
                     say(f"FAILED: {error}")
@@ -85,7 +86,7 @@ def _run(options: argparse.Namespace, folder: Path) -> int:
         print(format_table(rows))
     if failed:
         print(f"\nFailed: {', '.join(failed)}")
-    return int(bool(failed) or not all(row.is_met for row in rows))
+    return int(bool(failed) or any(row.verdict is Verdict.NOT_MET for row in rows))
 
 
 if __name__ == "__main__":

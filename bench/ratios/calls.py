@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 from bench.footprint import read_footprint
 from bench.loadgen import Load
 from bench.processes import ROOT, BenchFailed, Process
-from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, cpu_each, median_pair
+from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, cpu_each, measure_pairs
 from bench.shapes.node import Node
 
 _PROCESS_PROGRAM = "bench.apps.process_app"
@@ -33,17 +33,17 @@ def measure_process(run: Run) -> Iterator[Row]:
         return (node.system.cpu_seconds() - before) / count * 1e3
 
     with run.nodes.start(program=_PROCESS_PROGRAM) as node:
-        pair = median_pair(
+        pairs = measure_pairs(
             partial(step_cpu_ms, "fork", run.size(150)),
             partial(step_cpu_ms, "thread", run.size(2_000)),
         )
-        yield Row('CPU per step with `process="fork"` / in a thread', *pair, "ms", 15)
-        pair = median_pair(
+        yield Row('CPU per step with `process="fork"` / in a thread', pairs, "ms", 15)
+        pairs = measure_pairs(
             partial(step_cpu_ms, "process", run.size(15)),
             partial(_interpreter_cpu_ms, run.size(8)),
         )
         what = "CPU per step with `process=True` / of a new interpreter that imports the program"
-        yield Row(what, *pair, "ms", 0.5)
+        yield Row(what, pairs, "ms", 0.5)
 
 
 def measure_models(run: Run) -> Iterator[Row]:
@@ -57,10 +57,10 @@ def measure_models(run: Run) -> Iterator[Row]:
         return cpu_each(node, count, load, settle_s=0).worker
 
     with run.nodes.start(program=PROGRAM) as node:
-        pair = median_pair(
+        pairs = measure_pairs(
             partial(worker_cpu_ms, item), partial(worker_cpu_ms, item | {"comment": "gift"})
         )
-    yield Row("Worker CPU for 1 MB of pydantic models with an unset field / none", *pair, "ms", 1.4)
+    yield Row("Worker CPU for 1 MB of pydantic models with an unset field / none", pairs, "ms", 1.4)
 
 
 def measure_gather(run: Run) -> Iterator[Row]:
@@ -71,8 +71,10 @@ def measure_gather(run: Run) -> Iterator[Row]:
         return cpu_each(node, count * width, load, settle_s=0).worker
 
     with run.nodes.start(program=PROGRAM) as node:
-        pair = median_pair(partial(worker_cpu_ms, 1, calls * 50), partial(worker_cpu_ms, calls, 50))
-    yield Row(f"Worker CPU per step in a `gather` of {calls * 50:,} / of 50", *pair, "ms", 1.5)
+        pairs = measure_pairs(
+            partial(worker_cpu_ms, 1, calls * 50), partial(worker_cpu_ms, calls, 50)
+        )
+    yield Row(f"Worker CPU per step in a `gather` of {calls * 50:,} / of 50", pairs, "ms", 1.5)
 
 
 def measure_tracing(run: Run) -> Iterator[Row]:
@@ -89,8 +91,8 @@ def measure_tracing(run: Run) -> Iterator[Row]:
         ) as traced,
         run.nodes.start(program=PROGRAM) as plain,
     ):
-        pair = median_pair(partial(server_cpu_ms, traced), partial(server_cpu_ms, plain))
-    yield Row("Server CPU per three-step call with tracing / without", *pair, "ms", 1.3)
+        pairs = measure_pairs(partial(server_cpu_ms, traced), partial(server_cpu_ms, plain))
+    yield Row("Server CPU per three-step call with tracing / without", pairs, "ms", 1.3)
 
 
 def measure_hot_key(run: Run) -> Iterator[Row]:
@@ -101,8 +103,8 @@ def measure_hot_key(run: Run) -> Iterator[Row]:
         return cpu_each(node, count, partial(_drive, run, load)).total
 
     with run.nodes.start(program=PROGRAM) as node:
-        pair = median_pair(partial(cpu_ms, 1), partial(cpu_ms, 1_000))
-    yield Row("CPU per call to one object key / to 1,000 keys", *pair, "ms", 1.3)
+        pairs = measure_pairs(partial(cpu_ms, 1), partial(cpu_ms, 1_000))
+    yield Row("CPU per call to one object key / to 1,000 keys", pairs, "ms", 1.3)
 
 
 def measure_plain(run: Run) -> Iterator[Row]:
@@ -113,11 +115,11 @@ def measure_plain(run: Run) -> Iterator[Row]:
         return (read_footprint(process.tree()).cpu_s - before) / count * 1e3
 
     with run.nodes.start(program=PROGRAM) as node, _bare_engine(node.system.folder) as bare:
-        pair = median_pair(
+        pairs = measure_pairs(
             partial(cpu_ms, node.system.measured[0], node.system.port, run.size(5_000)),
             partial(cpu_ms, *bare, run.size(20_000)),
         )
-    yield Row("CPU per plain three-step call / in a bare engine", *pair, "ms", 10)
+    yield Row("CPU per plain three-step call / in a bare engine", pairs, "ms", 10)
 
 
 def _drive(run: Run, load: Load) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from bench.processes import BenchFailed
-from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, cpu_each, median_pair
+from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, cpu_each, measure_pairs
 from bench.shapes.node import FINISHED, STARTED, Node
 from perdure import SyncClient
 
@@ -12,12 +12,12 @@ from perdure import SyncClient
 def measure_continue(run: Run) -> Iterator[Row]:
     """Compares continuing with starting over, until every invocation has finished."""
     count = run.size(10_000)
-    continued, started_over = median_pair(
+    pairs = measure_pairs(
         partial(_recovery_cpu, run, count, from_failure=True),
         partial(_recovery_cpu, run, count, from_failure=False),
     )
     what = f"CPU per invocation to continue {count:,} from their failure / to start them over"
-    yield Row(what, continued, started_over, "ms", 2)
+    yield Row(what, pairs, "ms", 2)
 
 
 def _recovery_cpu(run: Run, count: int, *, from_failure: bool) -> float:

@@ -3,34 +3,45 @@
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from statistics import median
 from typing import NamedTuple
 
-from bench.report import format_figure, format_row
+from bench.intervals import ROUNDS_MIN, Interval, Verdict, at_most, estimate_median
+from bench.report import format_figure, format_interval, format_row
 from bench.shapes.node import Node, Nodes
 
 PROGRAM = "bench.apps.ratios_app"
 CLIENTS = 50
-_ROUNDS = 3
 FLUSH_SECONDS = 1.1
 """Tables are flushed once a second, which is part of what a call costs."""
 
 
+Pair = tuple[float, float]
+"""A figure and its baseline, from the same round."""
+
+
 class Row(NamedTuple):
-    """A figure and its baseline, with the highest ratio that meets the target, or infinity."""
+    """A comparison, with the highest ratio that meets its target, or infinity.
+
+    Sizes hardly vary, so they have only one round.
+    """
 
     what: str
-    value: float
-    baseline: float
+    rounds: Sequence[Pair]
     unit: str
     ratio_max: float
 
     @property
-    def ratio(self) -> float:
-        return self.value / self.baseline
+    def ratio(self) -> Interval:
+        return estimate_median([value / baseline for value, baseline in self.rounds])
 
     @property
-    def is_met(self) -> bool:
-        return self.ratio <= self.ratio_max
+    def verdict(self) -> Verdict:
+        return at_most(self.ratio_max).judge(self.ratio)
+
+    def format_ratio(self) -> str:
+        is_single = len(self.rounds) == 1
+        return format_figure(self.ratio.middle) if is_single else format_interval(self.ratio)
 
 
 class Run(NamedTuple):
@@ -74,21 +85,27 @@ def call_cpu(node: Node, path: str, body: str, count: int) -> Cpu:
     return cpu_each(node, count, lambda: node.load(path, range(count), body, CLIENTS))
 
 
-def median_pair(
-    measure: Callable[[], float], measure_baseline: Callable[[], float]
-) -> tuple[float, float]:
-    """Measures a figure and its baseline in turns. Returns the pair with the median ratio."""
-    pairs = [(measure(), measure_baseline()) for _ in range(_ROUNDS)]
-    return sorted(pairs, key=lambda pair: pair[0] / pair[1])[_ROUNDS // 2]
+def measure_in_turns(*measures: Callable[[], float]) -> list[list[float]]:
+    """Returns the figures of each round. Every other round measures them in reverse order."""
+    rounds: list[list[float]] = []
+    for number in range(ROUNDS_MIN):
+        order = -1 if number % 2 else 1
+        rounds.append([measure() for measure in measures[::order]][::order])
+    return rounds
+
+
+def measure_pairs(measure: Callable[[], float], baseline: Callable[[], float]) -> list[Pair]:
+    """Measures a figure and its baseline in turns."""
+    return [(first, second) for first, second in measure_in_turns(measure, baseline)]
 
 
 def format_table(rows: Sequence[Row]) -> str:
-    """Returns a Markdown table."""
+    """Returns a Markdown table of medians, with the ratios' confidence intervals."""
     lines = [["Workload", "Measured", "Baseline", "Ratio", "Target", ""]]
     lines.append(["---", *["---:"] * 4, "---"])
     for row in rows:
-        figures = (f"{format_figure(each)} {row.unit}" for each in (row.value, row.baseline))
-        verdict = "met" if row.is_met else "not met"
-        target = ["", ""] if row.ratio_max == math.inf else [f"≤ {row.ratio_max:g}", verdict]
-        lines.append([row.what, *figures, f"{row.ratio:.2f}", *target])
+        medians = map(median, zip(*row.rounds, strict=True))
+        figures = (f"{format_figure(each)} {row.unit}" for each in medians)
+        target = ["", ""] if row.ratio_max == math.inf else [f"≤ {row.ratio_max:g}", row.verdict]
+        lines.append([row.what, *figures, row.format_ratio(), *target])
     return "\n".join(map(format_row, lines))

@@ -7,15 +7,14 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
-from statistics import median
 
 from bench.processes import BenchFailed
-from bench.ratios.rows import FLUSH_SECONDS, Row, Run
+from bench.ratios.rows import FLUSH_SECONDS, Row, Run, measure_in_turns
 from bench.systems.queues import Celery, Dramatiq, PerdureQueue, Procrastinate, TaskQueue
 from perdure.proto.automatic_keys import make_key
 
-_ROUNDS = 5
 _RATIOS_MAX: dict[type[TaskQueue], float] = {Celery: 1, Procrastinate: 1, Dramatiq: math.inf}
 _REQUEST = (
     b"POST /Queue/task/send HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n"
@@ -25,21 +24,23 @@ _REQUEST = (
 
 def measure_sends(run: Run) -> Iterator[Row]:
     count = run.size(2_500)  # a turn should be long enough to include a flush of the tables
+
+    def enqueue_ms(system: TaskQueue, settle_s: float) -> float:
+        return system.enqueue("single", count, settle_s=settle_s).seconds / count * 1e3
+
     with ExitStack() as stack:
         own, *others = (_start(kind, run, stack) for kind in (PerdureQueue, *_RATIOS_MAX))
-        rounds = [
-            [
-                own.enqueue("single", count).seconds,
-                _time_bare_socket(own.port, count),
-                *(other.enqueue("single", count, settle_s=0).seconds for other in others),
-            ]
-            for _ in range(_ROUNDS)
-        ]
-    own_ms, bare_ms, *others_ms = (median(each) / count * 1e3 for each in zip(*rounds, strict=True))
-    what = "Time per `SyncClient.send`"
-    yield Row(f"{what} / on a bare socket", own_ms, bare_ms, "ms", 1.25)
-    for (kind, ratio_max), other_ms in zip(_RATIOS_MAX.items(), others_ms, strict=True):
-        yield Row(f"{what} / per task in {kind.name.title()}", own_ms, other_ms, "ms", ratio_max)
+        rounds = measure_in_turns(
+            partial(enqueue_ms, own, FLUSH_SECONDS),
+            lambda: _time_bare_socket(own.port, count) / count * 1e3,
+            *(partial(enqueue_ms, other, 0) for other in others),
+        )
+    baselines = {"on a bare socket": 1.25} | {
+        f"per task in {kind.name.title()}": ratio_max for kind, ratio_max in _RATIOS_MAX.items()
+    }
+    for index, (baseline, ratio_max) in enumerate(baselines.items(), 1):
+        pairs = [(each[0], each[index]) for each in rounds]
+        yield Row(f"Time per `SyncClient.send` / {baseline}", pairs, "ms", ratio_max)
 
 
 def _start(kind: type[TaskQueue], run: Run, stack: ExitStack) -> TaskQueue:

@@ -34,7 +34,7 @@ def measure_keys(run: Run) -> Iterator[Row]:
         path = f"/Work/once/send?delay={_DAY_SECONDS}s"
         plain = _bytes_written(node, partial(node.load, path, range(count), "0", CLIENTS))
     what = f"Written per send from `Client` with {stored:,} stored / without a key"
-    yield Row(what, keyed / count, plain / count, "B", 2)
+    yield Row(what, [(keyed / count, plain / count)], "B", 2)
 
 
 def measure_tables(run: Run) -> Iterator[Row]:
@@ -43,13 +43,12 @@ def measure_tables(run: Run) -> Iterator[Row]:
         node.load("/Shop/rest/send", range(count), clients=CLIENTS)
         node.wait_marked(STARTED, count)
         asleep = _table_bytes(node) / count
-    yield Row("Tables per sleeper / the target", asleep, _TABLE_BYTES_MAX, "B", 1)
+    yield Row("Tables per sleeper / the target", [(asleep, _TABLE_BYTES_MAX)], "B", 1)
     with run.nodes.start(program=PROGRAM, is_warm=False) as node:
         node.load("/Shop/plain", range(count), "3", CLIENTS)
         finished = _table_bytes(node) / count
-    yield Row(
-        "Tables per finished three-step call / the target", finished, _TABLE_BYTES_MAX, "B", 1
-    )
+    what = "Tables per finished three-step call / the target"
+    yield Row(what, [(finished, _TABLE_BYTES_MAX)], "B", 1)
 
 
 def _bytes_written(node: Node, action: Callable[[], object]) -> int:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.processes import ROOT, BenchFailed
-from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, call_cpu, median_pair
+from bench.ratios.rows import CLIENTS, PROGRAM, Row, Run, call_cpu, measure_in_turns, measure_pairs
 from bench.shapes.node import FINISHED, Node
 from bench.systems.queues import OTHER_QUEUES, PerdureQueue, TaskQueue
 
@@ -19,18 +19,23 @@ _SITE = "bench.apps.django_site"
 
 def measure_bulk(run: Run) -> Iterator[Row]:
     with run.nodes.start(program=PROGRAM) as node:
-        pair = median_pair(
+        pairs = measure_pairs(
             partial(_enqueue_cpu_ms, run, PerdureQueue, run.size(20_000)),
             lambda: call_cpu(node, "/Shop/plain", "0", run.size(5_000)).total,
         )
-    yield Row("CPU per input of `send_many` / per call without steps", *pair, "ms", 0.2)
+    yield Row("CPU per input of `send_many` / per call without steps", pairs, "ms", 0.2)
 
 
 def measure_queues(run: Run) -> Iterator[Row]:
-    own_ms = _enqueue_cpu_ms(run, PerdureQueue, run.size(5_000))
-    for kind in OTHER_QUEUES:
+    rounds = measure_in_turns(
+        *(
+            partial(_enqueue_cpu_ms, run, kind, run.size(5_000))
+            for kind in (PerdureQueue, *OTHER_QUEUES)
+        )
+    )
+    for index, kind in enumerate(OTHER_QUEUES, 1):
         what = f"CPU per input of `send_many` / of a bulk enqueue in {kind.name.title()}"
-        yield Row(what, own_ms, _enqueue_cpu_ms(run, kind, run.size(5_000)), "ms", 1)
+        yield Row(what, [(each[0], each[index]) for each in rounds], "ms", 1)
 
 
 def measure_django(run: Run) -> Iterator[Row]:
@@ -43,11 +48,11 @@ def measure_django(run: Run) -> Iterator[Row]:
     count, variables = run.size(2_500), {"DJANGO_SETTINGS_MODULE": f"{_SITE}.settings"}
     with run.nodes.start(program="perdure.django.handlers", environment=variables) as node:
         send_calls = partial(node.load, "/Site/as_handler/send", clients=CLIENTS)
-        pair = median_pair(
+        pairs = measure_pairs(
             partial(_drain_cpu_ms, node, count, enqueue_tasks),
             partial(_drain_cpu_ms, node, count, send_calls),
         )
-    yield Row("CPU per Django task / per handler with a `def` step", *pair, "ms", 1.5)
+    yield Row("CPU per Django task / per handler with a `def` step", pairs, "ms", 1.5)
 
 
 def _enqueue_cpu_ms(run: Run, kind: type[TaskQueue], count: int) -> float:

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import uvloop
 
 from bench.client_load import declare_handler
+from bench.intervals import ROUNDS_MIN
 from bench.processes import BenchFailed
 from bench.ratios.rows import PROGRAM, Row, Run
 from bench.shapes.node import FINISHED, Node
@@ -26,15 +27,20 @@ _PROBES = 5
 def measure_timers(run: Run) -> Iterator[Row]:
     """Measures each wait as the number of the burst's calls that finish during it."""
     count = run.size(30_000)
+    rounds = [_measure_waits(run, count) for _ in range(ROUNDS_MIN)]
+    names = [name for name in rounds[0] if name != "call"]
+    for name in names:
+        what = f"Wait of {name} behind {count:,} due timers / of a call"
+        yield Row(what, [(waits[name], waits["call"]) for waits in rounds], "calls", 4)
+
+
+def _measure_waits(run: Run, count: int) -> dict[str, int]:
     with run.nodes.start(program=PROGRAM) as node:
         due = _schedule_burst(node, count)
         waits = uvloop.run(_probe(node, due + _HEAD_START_SECONDS))
-    baseline = waits.pop("call")
-    if not baseline:
+    if not waits["call"]:
         raise BenchFailed("no call of the burst finished during a call: raise --scale")
-    for name, wait in waits.items():
-        what = f"Wait of {name} behind {count:,} due timers / of a call"
-        yield Row(what, wait, baseline, "calls", 4)
+    return waits
 
 
 def _schedule_burst(node: Node, count: int) -> float:
