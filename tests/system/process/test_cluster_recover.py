@@ -173,6 +173,9 @@ async def _replace_beyond_the_log(via: ClusterNode, lost: list[ClusterNode]) -> 
     commands = (f"nodes replace {node.node_name} --yes --accept-data-loss" for node in lost)
     replacing = [asyncio.create_task(succeed(via, each)) for each in commands]
     await until(plan, lambda text: "`perdure cluster recover`" in text, timeout=SECONDS)
+    # Until the other node has rejoined or is being replaced, it counts as a survivor that is down.
+    dry_run = "cluster recover --dry-run"
+    await until(lambda: run_on(via, dry_run), lambda done: done[0] == 0, timeout=SECONDS)
     code, _, messages = await run_on(via, "cluster recover --yes")
     assert code == 1 and "that time may be lost" in messages, messages
     await succeed(via, "cluster recover --yes --accept-data-loss")
