@@ -77,6 +77,7 @@ _AS_WRITTEN = (
     "test_runs_with_other_features.py",
     "test_schedule_versions.py",
     "test_signals.py",
+    "test_statistics.py",
     "test_step_marks.py",
     "test_sticky_hosts.py",
     "test_timer_table.py",

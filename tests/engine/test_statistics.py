@@ -19,7 +19,9 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import InvocationEnded
 from perdure.engine.commands.apply_version import STATISTICS, VERSIONS
 from perdure.engine.commands.commands import Cancel, Kill, Purge, RaiseApplyVersion
+from perdure.engine.commands.effects import Fail
 from perdure.engine.commands.erasure_commands import Erase
+from perdure.engine.outcomes import DEADLINE_EXCEEDED
 from perdure.engine.statistics import Charge, charge_allowance
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
@@ -83,6 +85,16 @@ def test_failures_and_missed_deadlines_count_as_failed() -> None:
     assert totals(harness) == {GREET: (5, 2)}
     ended = [each for each in harness.take_actions() if isinstance(each, InvocationEnded)]
     assert [each.has_failed for each in ended] == [False, True, False, False, True]
+    harness.check()
+
+
+def test_cancelled_call_that_then_misses_its_deadline_counts_as_cancelled() -> None:
+    harness = upgraded()
+    id = harness.invoke(deadline_ms=harness.now_ms + 1000)
+    harness.operate(Cancel, id)
+    harness.advance(2000)
+    harness.effects(id, Fail(DEADLINE_EXCEEDED, None, is_cancellation=True))
+    assert totals(harness) == {GREET: (1, 0)}
     harness.check()
 
 

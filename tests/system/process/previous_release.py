@@ -16,6 +16,7 @@ RELEASE_COMMITS = {
     "0.9.0": "fed519ca",
     "0.10.0": "b65174ce9",
     "0.11.0": "b3558707",
+    "0.12.0": "3bfad33ca",
 }
 PREVIOUS_RELEASE = list(RELEASE_COMMITS)[-1]
 CURRENT = PERDURE

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from tests.support.calls import post_json, request
 from tests.support.child_process import wait_listening
+from tests.support.polling import until
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import perdure
 from tests.system.process.upgrade_data import (
@@ -116,6 +117,14 @@ async def _go_on(server: ServerProcess, services: UpgradeServices) -> None:
         (services.steps_file.parent / "approved").touch()
         assert await _continue_again(server) == "filed, read, approved"
         steps += ["approved", "decided"]
+    if "Refund/r1/pay" in rows:
+        assert rows["Refund/r1/pay"]["is_archived"]
+        assert (await request(ingress, "GET", "/restate/workflow/Refund/r1/output")).status == 404
+        (services.steps_file.parent / "refunded").touch()
+        await continue_from_failure(admin, [rows["Refund/r1/pay"]["id"]])
+        await until(lambda: "refunded" in services.steps)
+        assert await result("Refund/r1/pay") == "checked, refunded 40"
+        steps += ["refunded"]
     rows = await _invocations(admin)
     unfinished = [target for target, row in rows.items() if row["status"] != "completed"]
     assert unfinished == ["Stock/tea/add"]  # scheduled for later
@@ -128,7 +137,7 @@ async def _continue_again(server: ServerProcess) -> Any:
     response = await request(server.admin_port, "GET", "/perdure/invocations?handler=file")
     (latest,) = (row["id"] for row in response.json()["invocations"] if not row.get("rerun_as"))
     (run,) = await continue_from_failure(server.admin_port, [latest])
-    assert (run == latest) == ("PERDURE_HOLD_UPGRADE" not in server.environment)
+    assert run == latest
     return (await request(server.ingress_port, "GET", f"/restate/invocation/{run}/attach")).json()
 
 

@@ -4,8 +4,9 @@
 directory of a node that was killed with invocations in every state; ``sets``: its snapshots;
 ``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
 one of a cluster; ``cluster-chain``: the continuous backup of three nodes with the same invocations
-(from release 0.10.0 on). From release 0.11.0 on, some invocations have continued from a failure.
-The test passes five minutes later, when the longest timer is due.
+(from release 0.10.0 on). From release 0.11.0 on, some invocations have continued from a failure,
+and from 0.12.0 on, a failed workflow is archived. The test passes five minutes later, when the
+longest timer is due.
 """
 
 import asyncio
@@ -83,6 +84,7 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     await post_json(ingress, f"/Stock/tea/add/send?delay={RETENTION}", 1)  # scheduled
     await _wait(admin, "Bank/audit", "paused")
     await _fail_and_continue(server, services)
+    await _fail_and_expire(server)
 
 
 async def _fail_and_continue(server: ServerProcess, services: UpgradeServices) -> None:
@@ -102,6 +104,15 @@ async def _fail_and_continue(server: ServerProcess, services: UpgradeServices) -
     heard.unlink()
 
 
+async def _fail_and_expire(server: ServerProcess) -> None:
+    """Lets a workflow fail, and waits until it is archived."""
+    id = (await post_json(server.ingress_port, "/Refund/r1/pay/send", 40)).json()["invocationId"]
+    await until(
+        lambda: request(server.admin_port, "GET", f"/perdure/invocations/{id}"),
+        lambda response: response.json().get("is_archived"),
+    )
+
+
 async def continue_from_failure(admin_port: int, ids: list[str]) -> list[str]:
     """Continues failed invocations, and returns the IDs under which they run."""
     path = "/internal/invocations_batch_operations/continue"
@@ -115,12 +126,14 @@ async def _wait(port: int, target: str, status: str) -> None:
 
 
 def server_flags(bucket: Path) -> list[str]:
-    """Settings of the server: a destination for snapshots, and a pause after two attempts."""
+    """Returns settings for backups, an early pause, and an archive that outlasts the recording."""
     settings = (
         f"snapshots.destination=file://{bucket}",
         f"retry.attempts-max={PAUSED_AFTER}",
         "retry.initial-interval=10ms",
         "invoker.inactivity-timeout=1s",
+        "retention.workflow-completion=1s",
+        f"retention.failures={RETENTION}",
     )
     return [part for setting in settings for part in ("--set", setting)]
 

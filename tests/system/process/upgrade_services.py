@@ -17,6 +17,7 @@ stock = restate.VirtualObject("Stock")
 order = restate.Workflow("Order")
 bank = restate.Service("Bank")
 claim = restate.Service("Claim")
+refund = restate.Workflow("Refund")
 
 
 def _note(step: str) -> str:
@@ -108,5 +109,14 @@ async def appeal(context: restate.Context, seconds: int) -> str:
     return f"{heard}, {decided}"
 
 
+@refund.main()
+async def pay(context: restate.WorkflowContext, amount: int) -> str:
+    """Sets its state, and then fails in its second step until the file ``refunded`` exists."""
+    context.set("amount", amount)
+    checked = await context.run_typed("checked", lambda: _note("checked"))
+    refunded = await context.run_typed("refunded", lambda: _note_if_allowed("refunded"))
+    return f"{checked}, {refunded} {await context.get('amount', type_hint=int)}"
+
+
 if __name__ == "__main__":
-    serve([stock, order, bank, claim])
+    serve([stock, order, bank, claim, refund])
