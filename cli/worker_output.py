@@ -13,14 +13,33 @@ log = logger("handlers")
 # An object that is nested more deeply is logged only as text, since log collectors may reject it.
 DATA_DEPTH_MAX = 32
 
-# The keys of structlog, python-json-logger, Google Cloud Logging and the Elastic Common Schema.
-_LEVEL_KEYS = ("level", "levelname", "severity", "log.level")
+# Where structlog, python-json-logger, Google Cloud Logging, the Elastic Common Schema (flat or
+# nested) and loguru put the level.
+_LEVEL_PATHS = (
+    ("level",),
+    ("levelname",),
+    ("severity",),
+    ("log.level",),
+    ("log", "level"),
+    ("record", "level", "name"),
+    ("record", "level", "no"),
+)
 _NODE_LEVELS = (logging.ERROR, logging.WARNING, logging.INFO, logging.DEBUG)
+# Python's names and numbers, loguru's names, and the syslog names that Google and ECS use.
 _LEVELS = {
     **dict.fromkeys(("debug", "trace", "10"), logging.DEBUG),
-    **dict.fromkeys(("info", "20"), logging.INFO),
+    **dict.fromkeys(("info", "success", "notice", "20"), logging.INFO),
     **dict.fromkeys(("warning", "warn", "30"), logging.WARNING),
     **dict.fromkeys(("error", "exception", "critical", "fatal", "40", "50"), logging.ERROR),
+    **dict.fromkeys(("err", "crit", "alert", "emerg", "emergency"), logging.ERROR),
+}
+# Google's numbers are only read from its own key, because other libraries use them differently.
+_SEVERITIES = {
+    **_LEVELS,
+    "100": logging.DEBUG,
+    **dict.fromkeys(("200", "300"), logging.INFO),
+    "400": logging.WARNING,
+    **dict.fromkeys(("500", "600", "700", "800"), logging.ERROR),
 }
 
 
@@ -33,9 +52,11 @@ def log_output(process: str, lines: list[bytes]) -> None:
                 data = _make_portable(document, DATA_DEPTH_MAX)
             except RecursionError:
                 data = None
+            # A program may log all of its JSON at one level, and put the real one inside.
+            levels = [each for each in (level, _find_level(document)) if each is not None]
             log.relay(
                 "handlers.output",
-                _find_level(document or {}) if level is None else _round_level(level),
+                _round_level(max(levels, default=logging.INFO)),
                 process=process,
                 text=_escape_surrogates(text),
                 data=data,
@@ -53,12 +74,15 @@ def _parse_object(text: str) -> dict[str, Any] | None:
     return document
 
 
-def _find_level(document: dict[str, Any]) -> int:
-    for key in _LEVEL_KEYS:
-        value = document.get(key)
-        if isinstance(value, str | int) and (level := _LEVELS.get(str(value).lower())):
+def _find_level(document: dict[str, Any] | None) -> int | None:
+    for path in _LEVEL_PATHS:
+        value: object = document
+        for key in path:
+            value = value.get(key) if isinstance(value, dict) else None
+        levels = _SEVERITIES if path == ("severity",) else _LEVELS
+        if isinstance(value, str | int) and (level := levels.get(str(value).lower())):
             return level
-    return logging.INFO
+    return None
 
 
 def _round_level(level: int) -> int:

@@ -1,12 +1,13 @@
 """Carries a worker's log records to a node that logs in JSON.
 
-A record travels in the worker's stderr, which keeps it in order with the rest of the output. It is
+A record travels in the pipe for the worker's other output, which keeps both in order. It is
 written as a *frame*: a marker followed by a JSON array, on one line. The node chooses the marker at
 random, so text that a program merely prints is never taken for a frame.
 """
 
 import json
 import os
+import stat
 from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import NamedTuple
@@ -84,9 +85,11 @@ def find_marker(descriptor: int) -> str | None:
     """Returns the marker for frames, or None if no node expects any from this file descriptor."""
     marker, _, inode = os.environ.get(_VARIABLE, "").partition(":")
     try:
-        return marker if inode == str(os.fstat(descriptor).st_ino) else None
+        status = os.fstat(descriptor)
     except OSError:
         return None
+    # A regular file may have the same inode number as the pipe.
+    return marker if stat.S_ISFIFO(status.st_mode) and inode == str(status.st_ino) else None
 
 
 def encode_record(marker: str, record: Output) -> Iterator[str]:

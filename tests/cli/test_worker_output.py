@@ -68,6 +68,15 @@ def test_other_lines_are_text_at_the_level_info(events: Events, line: str) -> No
         ({"message": "declined", "levelname": "ERROR", "exc_info": "Traceback"}, "ERROR"),
         ({"severity": "CRITICAL"}, "ERROR"),
         ({"log.level": "debug"}, "DEBUG"),
+        ({"log": {"level": "error"}}, "ERROR"),
+        ({"record": {"level": {"name": "WARNING", "no": 30}}}, "WARNING"),
+        ({"record": {"level": {"name": "AUDIT", "no": 40}}}, "ERROR"),
+        ({"severity": "EMERGENCY"}, "ERROR"),
+        ({"severity": "ALERT"}, "ERROR"),
+        ({"severity": "NOTICE"}, "INFO"),
+        ({"severity": 400}, "WARNING"),
+        ({"level": 500}, "INFO"),
+        ({"log": "error", "record": {"level": "error"}}, "INFO"),
         ({"level": 40}, "ERROR"),
         ({"level": 3, "levelname": "Warn"}, "WARNING"),
         ({"level": "loud"}, "INFO"),
@@ -78,6 +87,21 @@ def test_other_lines_are_text_at_the_level_info(events: Events, line: str) -> No
 def test_json_object_gives_its_level_and_is_parsed(events: Events, data: Any, level: str) -> None:
     line = f" {json.dumps(data)}\r"
     assert events(line) == [{"level": level, "text": line, "data": data}]
+
+
+@pytest.mark.parametrize(
+    ("level", "data", "expected"),
+    [
+        (logging.INFO, {"severity": "ERROR"}, "ERROR"),
+        (logging.ERROR, {"level": "info"}, "ERROR"),
+        (logging.DEBUG, {"order": 7}, "DEBUG"),
+    ],
+)
+def test_json_in_a_record_can_only_raise_its_level(
+    events: Events, level: int, data: Any, expected: str
+) -> None:
+    (event,) = events(*encode_record(MARKER, Output(json.dumps(data), level)))
+    assert (event["level"], event["data"]) == (expected, data)
 
 
 def test_values_that_strict_parsers_reject_become_strings(events: Events) -> None:

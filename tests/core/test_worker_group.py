@@ -176,7 +176,7 @@ def test_implicit_log_handler_behaves_like_a_plain_stream_handler() -> None:
     assert read_framed_output(ADJUSTING_WORKER) == [
         Output("WARNING:root:first", logging.WARNING),
         Output("ERROR:root:once", logging.ERROR),
-        Output("ERROR:root:adjusted <end>"),
+        Output("ERROR:root:adjusted <end>", logging.ERROR),
     ]
 
 

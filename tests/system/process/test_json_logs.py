@@ -109,15 +109,23 @@ def test_records_keep_their_level_without_logging_configuration(tmp_path: Path) 
     assert find_events(lines, "traces.disabled") == []
 
 
-def test_configured_logging_is_unchanged(tmp_path: Path) -> None:
+def test_configured_logging_keeps_its_format_and_its_levels(tmp_path: Path) -> None:
     program = PROGRAM + 'logging.basicConfig(level="INFO", format="%(levelname)s %(message)s")'
-    lines, _ = run(tmp_path, program, JSON)
+    lines, description = run(tmp_path, program, JSON | {"PERDURE_FAILURE_LOG_LINES": "5"})
     events = find_events(lines, "handlers.output")
-    assert {
-        *("working...WARNING two", "lines", "INFO below the default level", "ERROR forwarded"),
-        *("ERROR from the root of the child", "KeyError: 'worker'"),
-    } <= {event["text"] for event in events if event["level"] == "INFO"}
-    assert not any("exception" in event for event in events)
+    outputs = [(event["level"], event["text"], event.get("exception")) for event in events]
+    for expected in [
+        ("INFO", "working...", None),
+        ("WARNING", "WARNING two\nlines", None),
+        ("INFO", "INFO below the default level", None),
+        ("ERROR", "ERROR forwarded", "KeyError: 'child'"),
+        ("ERROR", "ERROR from the root of the child", None),
+        ("ERROR", "ERROR from the root", "KeyError: 'worker'"),
+    ]:
+        assert outputs.count(expected) == 1, expected
+    failures = {event["level"] for event in events if "the bank is down" in str(event)}
+    assert "ERROR" in failures and "INFO" not in failures
+    assert "perdure-record" not in f"{lines}{description}"
 
 
 def test_text_format_copies_output_and_notes_an_unused_trace_endpoint(tmp_path: Path) -> None:
