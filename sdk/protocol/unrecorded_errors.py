@@ -61,9 +61,10 @@ def label_error(error: BaseException | None) -> str:
 def explain_vanished_error(index: int, label: str) -> str:
     """Returns the advice for a mismatch that follows an error which the replay didn't raise."""
     return (
-        f"Entry #{index} was recorded after an error that no longer occurs: {label}. The fixed "
-        "code can't continue past what the handler did next. Check the effects of the entries from "
-        "there on, then use `perdure invocations rerun --interrupt --from-step`."
+        f"Entry #{index} was recorded after an error that no longer occurs: {label}. If it was "
+        "raised in one task of a `gather`, add `await asyncio.sleep(0)` to the fixed branch, so "
+        "that the other tasks repeat their calls first. Otherwise, check the effects of the "
+        "entries from there on, then use `perdure invocations rerun --interrupt --from-step`."
     )
 
 

@@ -108,6 +108,61 @@ def test_fixed_fan_out_continues(uses_group):
     assert order.output and order.list_commands().count('step "pack"') == 3
 
 
+class FanOut(Order):
+    """Charges for four items. ``fix`` is None while those in ``faulty`` still raise an error."""
+
+    def __init__(self, faulty, *, uses_group):
+        self.fix = None
+
+        async def bill(item):
+            if item in faulty:
+                if self.fix is None:
+                    raise KeyError(item)
+                if self.fix == "yields":
+                    await asyncio.sleep(0)
+            await charge(item)
+
+        async def main() -> None:
+            if not uses_group:
+                await asyncio.gather(*map(bill, "abcd"))
+                return
+            async with asyncio.TaskGroup() as group:
+                for item in "abcd":
+                    group.create_task(bill(item))
+
+        super().__init__(main)
+
+
+@pytest.mark.parametrize("faulty", ["a", "b", "bc", "ad"])
+def test_fixed_gather_of_calls_finishes_if_the_fixed_branch_yields(faulty):
+    order = FanOut(faulty, uses_group=False)
+    assert "KeyError" in order.proceed()
+    order.fix = "plain"
+    assert "`await asyncio.sleep(0)`" in order.proceed()
+    order.fix = "yields"
+    assert order.proceed() is None and order.output
+    assert sorted(order.list_calls()) == [f"charge {item}" for item in "abcd"]
+
+
+@pytest.mark.parametrize("fix", ["plain", "yields"])
+def test_fixed_gather_needs_no_yield_if_its_last_task_failed(fix):
+    order = FanOut("d", uses_group=False)
+    assert "KeyError" in order.proceed()
+    order.fix = fix
+    assert order.proceed() is None and order.output
+    assert order.list_calls() == [f"charge {item}" for item in "abcd"]
+
+
+@pytest.mark.parametrize("faulty", ["a", "bc", "d"])
+def test_yielding_does_not_undo_the_cancellations_of_a_task_group(faulty):
+    order = FanOut(faulty, uses_group=True)
+    assert "KeyError" in order.proceed()
+    order.fix = "yields"
+    message = order.proceed()
+    assert "match the journal" in message and "invocations rerun" in message
+    assert order.list_calls() == [f"charge {item}" for item in "abcd" if item not in faulty]
+
+
 @pytest.mark.parametrize("shape", ["gather", "late await", "finally"])
 @pytest.mark.parametrize("operation", [pack, refund], ids=["step", "call"])
 def test_mismatch_names_the_earlier_error_and_repeats_no_call(shape, operation):
