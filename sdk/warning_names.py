@@ -34,6 +34,7 @@ WarningName = Literal[
     "lost-change",
     "lost-context-variable",
     "lost-deltas",
+    "lost-key-type",
     "lost-time-zone",
     "lost-tuple",
     "mapping-clear",

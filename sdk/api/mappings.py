@@ -98,7 +98,8 @@ class Entries(Generic[T]):
 
     def __setitem__(self, key: str, value: T) -> None:
         self._before_write(self._prefix + key)
-        content, _ = encode_state(self._codec, self._prefix + key, value)
+        site = f"{self._owner.__name__}.{self._prefix}*"
+        content, _ = encode_state(self._codec, self._prefix + key, value, site)
         if not self._attempt.runs_steps:  # only checks and trials compare state
             content = restore_set_order(self._attempt, content, self._codec.decode)
         stored = self._attempt.payloads.encode(content)

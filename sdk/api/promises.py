@@ -18,8 +18,10 @@ from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result
 from perdure.sdk.runtime.set_order import restore_set_order
 from perdure.sdk.runtime.unawaited import guard_future, guard_value
+from perdure.sdk.serialization.changed_keys import warn_of_changed_keys
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
+from perdure.sdk.serialization.round_trip import threads_with_changed_keys
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
@@ -83,9 +85,11 @@ class Promise(PendingResult, Generic[T]):
             TypeError: The value doesn't match the declared type.
         """
         try:
-            content = self._codec.encode(value)
+            content, decoded = self._codec.record(value)
         except (TypeError, ValueError) as error:
             raise TypeError(f"invalid value for promise {self._name}: {error}") from error
+        if threads_with_changed_keys:
+            warn_of_changed_keys(f"the promise {self._name}", value, decoded)
         if (observer := current().observer) is not None:
             name = f"promise {self._name}"
             observer.on_message("resolve", name, {"value": value}, self._codec.has_secret)

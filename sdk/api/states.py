@@ -27,12 +27,14 @@ from perdure.sdk.protocol.wire import VALUE, read_value
 from perdure.sdk.runtime.default_values import defaults_of
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.set_order import restore_set_order
+from perdure.sdk.serialization.changed_keys import warn_of_changed_keys
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.copies import ATOMS, copy_value
 from perdure.sdk.serialization.default_factories import is_clock_or_random
 from perdure.sdk.serialization.discriminators import discriminating_codec
 from perdure.sdk.serialization.hints import annotations_of
+from perdure.sdk.serialization.round_trip import threads_with_changed_keys
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
@@ -405,8 +407,10 @@ def _has_content(codec: Codec, value: Any, content: bytes) -> bool:
         return False
 
 
-def encode_state(codec: Codec, name: str, value: Any) -> tuple[bytes, Any]:
+def encode_state(codec: Codec, name: str, value: Any, site: str = "") -> tuple[bytes, Any]:
     """Serializes a state value. Returns the bytes and the value that they deserialize to.
+
+    ``site`` replaces ``name`` in warnings, so that the entries of a mapping share one.
 
     Raises:
         TypeError: The value can't be serialized, or couldn't be deserialized later.
@@ -428,6 +432,8 @@ def encode_state(codec: Codec, name: str, value: Any) -> tuple[bytes, Any]:
             f"{where} {name} a value that can't be deserialized: {failure}. Assign a different "
             "value, or declare the field's type, as in `owner: State[str | None] = state(None)`"
         ) from failure
+    if threads_with_changed_keys:
+        warn_of_changed_keys(f"the state {site or name}", value, found)
     return content, found
 
 

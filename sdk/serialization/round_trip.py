@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
+from threading import get_ident
 from typing import Any, NamedTuple
 
 import msgspec
@@ -23,6 +24,9 @@ _JSON = (str, int, float, bool, list, dict, type(None))
 _SEQUENCES = (list, tuple, deque)
 _ENCODE = msgspec.json.Encoder().encode
 _DECODE = msgspec.json.Decoder().decode
+
+threads_with_changed_keys = set[int]()
+"""The threads that have accepted a dictionary whose keys became strings. See ``changed_keys``."""
 
 
 class Difference(NamedTuple):
@@ -57,6 +61,13 @@ class Difference(NamedTuple):
             is_text = all(type(key) is str for key in self.now)  # otherwise a type is declared
             return is_text and not all(type(key) is str for key in self.was)
         return type(self.now) in _JSON and not isinstance(self.was, _JSON)
+
+    @property
+    def has_changed_keys(self) -> bool:
+        """True if a mapping's keys have become strings for lack of a declared type."""
+        was, now = self.was, self.now
+        is_mapping = isinstance(was, Mapping) and isinstance(now, dict)
+        return is_mapping and self.is_json_form and was.keys() != now.keys()
 
     def __str__(self) -> str:
         was, now = type(self.was).__name__, type(self.now).__name__
@@ -146,6 +157,8 @@ def check_same(
             raise ValueError(str(lost))
         if strict_mode.is_enabled:
             raise Untyped(f"{lost}, because no type is declared for it", content)
+        if lost.has_changed_keys:
+            threads_with_changed_keys.add(get_ident())
     return found
 
 

@@ -23,6 +23,7 @@ from perdure.core.limits import INPUT_DEPTH_MAX
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.mistakes import log_warning
+from perdure.sdk.serialization.changed_keys import describe_result, warn_of_changed_keys
 from perdure.sdk.serialization.codec_interface import (
     BINARY,
     JSON,
@@ -37,6 +38,7 @@ from perdure.sdk.serialization.discriminators import discriminating_codec
 from perdure.sdk.serialization.hints import annotations_of, has_forward_reference, is_deferred
 from perdure.sdk.serialization.json_text import split_object
 from perdure.sdk.serialization.nesting import check_depth
+from perdure.sdk.serialization.round_trip import threads_with_changed_keys
 from perdure.sdk.serialization.signature_advice import (
     advise_on_type,
     warn_of_context,
@@ -57,6 +59,7 @@ _NO_LOCALS: dict[str, Any] = {}
 class Signature(NamedTuple):
     """The codecs for a handler's arguments and its result."""
 
+    name: str  # the function's qualified name, for messages
     parameters: dict[str, inspect.Parameter]
     arguments: dict[str, Codec]
     result: Codec
@@ -118,11 +121,14 @@ class Signature(NamedTuple):
 
     def _encode(self, name: str, value: Any) -> bytes:
         try:
-            return self.arguments[name].record(value)[0]
+            content, decoded = self.arguments[name].record(value)
         except Unreadable as failure:
             return failure.content  # let the handler decide: it may run a different version
         except (TypeError, ValueError) as failure:
             raise TypeError(f"the argument {name} can't be serialized: {failure}") from failure
+        if threads_with_changed_keys:
+            warn_of_changed_keys(f"the argument {name} of {self.name}", value, decoded)
+        return content
 
     def check_depth(self, payload: bytes) -> None:
         """Rejects a payload that might decode, but is too deep to be stored or passed to a step.
@@ -262,6 +268,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
             "or return a type without the secret"
         )
     return Signature(
+        function.__qualname__,
         {each.name: each for each in found},
         arguments,
         result,
@@ -303,7 +310,9 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
     try:
         if type(result) is codec.plain:
             return codec.write(result)
-        content = codec.encode(result)
+        content, decoded = codec.record(result)
+        if threads_with_changed_keys:
+            warn_of_changed_keys(describe_result(function), result, decoded)
         return without_marks(content) if codec.content_type == JSON else content
     except (TypeError, ValueError) as error:
         where = f"{describe_function(function)}: {function.__name__}"

@@ -12,8 +12,10 @@ from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.serialization.changed_keys import describe_result, warn_of_changed_keys
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
 from perdure.sdk.serialization.copies import copy_call, find_change
+from perdure.sdk.serialization.round_trip import threads_with_changed_keys
 from perdure.sdk.serialization.signature import advise
 from perdure.sdk.steps.step_attempt import StepAttempt
 from perdure.sdk.steps.step_options import StepOptions
@@ -111,6 +113,8 @@ class StepCall:
             advice = advise(self.step.function, ONE_TYPE if isinstance(error, Ambiguous) else usual)
             raise ValueError(f"its result can't be serialized: {error}. {advice}") from error
         check_size(content, "its result")
+        if threads_with_changed_keys:
+            warn_of_changed_keys(describe_result(self.step.function), value, returned)
         if strict_mode.is_enabled:
             from perdure.sdk.detectors import lost_details  # unused in production
 
