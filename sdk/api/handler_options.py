@@ -26,7 +26,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
     Args:
         retention: How long a result is retained, so that a repeated request with the same
-            idempotency key receives it. Defaults to one day.
+            idempotency key receives it. Defaults to one day. If a client generated the key, the
+            minimum is one minute.
         journal_retention: How long the journal of a completed invocation is retained for
             inspection. Defaults to one day.
         inactivity_timeout: How long a handler may be idle before it is asked to suspend and release

@@ -9,8 +9,10 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+from perdure.core.entropy import SystemEntropy
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import DELAY_MS_MAX, KEY_BYTES_MAX
+from perdure.proto.automatic_keys import make_key
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.client_call import ClientCall
@@ -57,6 +59,11 @@ async def record_send(
     undelayed = ClientCall(recorder, key, call._with_context()._headers, 0, call._scope)
     await undelayed._request(target, args, kwargs, is_send=True)
     return recorder.recorded
+
+
+def make_stored_key() -> str:
+    """Generates an automatic idempotency key without a timestamp, which suits every release."""
+    return make_key(SystemEntropy().bits)
 
 
 def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from os import PathLike
-from secrets import token_hex  # noqa: TID251 - Django doesn't run in the simulator
 from typing import Any
 
 from django.apps import apps
@@ -59,6 +58,7 @@ from perdure.django.tasks_api import (
     task_enqueued,
 )
 from perdure.django.unique_tasks import fill_unique
+from perdure.sdk.client.deferred_sends import make_stored_key
 from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
@@ -398,7 +398,7 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
     call, unique = codec.decode(content), options_of(task).unique
     entry = outbox.Entry(
         path=name_of(task),
-        number=key or token_hex(16),
+        number=key or make_stored_key(),
         call=call,
         separate_queue=separate_queue_of(task.backend, task.queue_name),
         context=add_context({}, is_limited=True) if propagated else {},

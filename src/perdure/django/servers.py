@@ -38,8 +38,8 @@ class ClientBackend:
         """Returns an idempotency key for a task that will be sent directly to the server.
 
         Returns None if the task will be stored first, as in the outbox, in which case it needs a
-        plain random key. The client's keys use a format that depends on the server's release, and
-        the server could be downgraded before a stored task is delivered.
+        key without a timestamp. The client's keys use a format that depends on the server's
+        release, and the server could be downgraded before a stored task is delivered.
         """
         if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
             return None

@@ -192,8 +192,12 @@ def test_proxy_error_is_not_a_failed_call(perdure, monkeypatch, status, path, co
     assert done.code == code and advice in done.err
 
 
+def test_result_is_fetched_despite_a_retention_of_zero(perdure):
+    assert perdure("call Shop/forget").json == 1
+
+
 def test_missing_result_is_reported(perdure):
-    done = perdure("call Shop/forget")
+    done = perdure("call Shop/forget --idempotency-key mine")
     assert done.code == exit_codes.FAILED and "not retained" in done.err
 
 

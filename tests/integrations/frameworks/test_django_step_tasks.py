@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -28,6 +29,7 @@ from perdure import (
 )
 from perdure.django.backend import Backend
 from perdure.django.tasks_api import task_backends
+from perdure.proto.automatic_keys import PREFIX
 from perdure.sdk.steps.once.database import Refused
 from perdure.sdk.steps.once.transactions import Record, current_record, in_transaction
 from perdure.testing import Durable
@@ -85,6 +87,17 @@ def test_task_is_sent_despite_errors_after_the_commit(
     fail_sending(monkeypatch, failures)
     id = durable.run(buy).result
     assert (sent(), count_rows()) == ([(id, [1])], 1)
+
+
+def test_stored_task_has_an_automatic_key_that_every_release_accepts(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server then remembers the task for the client's retries, whatever the retention."""
+    keys = []
+    monkeypatch.setattr(Backend, "_deliver", lambda _, entry, *a, **k: keys.append(entry.number))
+    durable.run(buy)
+    (key,) = keys
+    assert re.fullmatch(f"{PREFIX}[0-9a-f]{{32}}", key)
 
 
 def attempt(work: Callable[..., Any], connect: Callable[[], Any] = transaction.atomic) -> Any:
