@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import pytest
 
-from perdure.storage import lmdb_store
+from perdure.storage import lmdb_store, madvise
 from perdure.storage.lmdb_cursors import LONG_SCAN_STEPS
-from perdure.storage.lmdb_store import LMDB_REOPEN_ROWS, LmdbStore
+from perdure.storage.lmdb_store import LMDB_COMMITS_PER_RELEASE, LMDB_REOPEN_ROWS, LmdbStore
 from perdure.storage.madvise import release_mapped_pages
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux gets this advice")
@@ -206,3 +206,20 @@ def test_other_systems_keep_readahead(store: LmdbStore, tmp_path: Path, monkeypa
     store.refresh()
     assert store.get(_LARGE_KEY) == _LARGE_VALUE
     assert _has_readahead(tmp_path)
+
+
+def test_pages_are_released_with_readahead_on_so_that_linux_counts_their_use(
+    store: LmdbStore, cold, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = []
+
+    def release(path: Path) -> int:
+        settings.append(_has_readahead(tmp_path))
+        return release_mapped_pages(path)
+
+    monkeypatch.setattr(madvise, "release_mapped_pages", release)
+    for row in _ROWS[:LMDB_COMMITS_PER_RELEASE]:
+        store.commit([], [], [row])
+        store.refresh()
+    assert settings == [True]
+    assert cold(lambda: store.get(_ROWS[1500][0])).pages <= _TREE_PAGES
