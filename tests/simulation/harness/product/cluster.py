@@ -26,6 +26,7 @@ from tests.simulation.harness.product.cluster_loop import ProductLoop
 from tests.simulation.harness.product.cluster_nodes import NodeProcess, ProductMachine
 from tests.simulation.harness.product.cluster_patches import simulated_environment
 from tests.simulation.harness.product.cluster_workers import WorkerProcess
+from tests.simulation.harness.product.decoded_copies import comparing_decoded_copies
 
 from perdure import App, Client
 from perdure.admin.metrics.listener_statistics import Listener
@@ -139,7 +140,11 @@ class Cluster:
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a scenario, and raises the first failure of a node or of any callback."""
         dice = random.Random(self._dice.getrandbits(64))
-        with simulated_environment(dice, self.clock), watching(self._world.monitor):
+        with (
+            simulated_environment(dice, self.clock),
+            watching(self._world.monitor),
+            comparing_decoded_copies(),
+        ):
             try:
                 result = self._loop.run_until_complete(coroutine)
                 self._check()

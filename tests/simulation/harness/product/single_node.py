@@ -20,6 +20,7 @@ from tests.simulation.harness.environment.loop import OrderedLoop
 from tests.simulation.harness.environment.replay_slices import random_replay_slices
 from tests.simulation.harness.environment.sockets import Sockets
 from tests.simulation.harness.product.backend import HOST, MISSING_HOST_TIMEOUT_MS, withhold_slots
+from tests.simulation.harness.product.decoded_copies import comparing_decoded_copies
 from tests.simulation.harness.product.manifests import cached_schemas, restarted
 
 from perdure import App, Client, PayloadCodec, Unreachable
@@ -184,6 +185,7 @@ class SingleNode:
             patch.object(connecting, "random", self._dice),
             patch.object(running_steps, "unfinished", OrderedSet()),
             cached_schemas(),
+            comparing_decoded_copies(),
             simulated_handler_threads(self._dice),
             random_replay_slices(self._dice),
         ):
