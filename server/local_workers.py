@@ -119,6 +119,7 @@ def start_local_workers(
         clock,
         outputs={1: options.show, 2: options.show},
         env={"PYTHONUNBUFFERED": "1", **(request_frames() if options.wants_frames else {})},
+        program=options.program,
     )
     programs = node.programs.processes
 

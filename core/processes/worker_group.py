@@ -13,6 +13,7 @@ from functools import partial
 
 from perdure.core import limits
 from perdure.core.clock import Clock
+from perdure.core.processes.release import Release
 from perdure.core.processes.supervisor_link import Report
 from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
 from perdure.core.retry import RestartBackoff
@@ -35,7 +36,8 @@ class WorkerGroup:
     """Keeps ``count`` worker processes running, restarting or replacing them as needed.
 
     Each worker runs ``command``. ``outputs`` maps the file descriptors to capture (1, 2 or both) to
-    callbacks that receive the workers' output.
+    callbacks that receive the workers' output. ``program`` is the file or module that the command
+    loads. Restarted and recycled workers stay on its deployed ``Release``.
     """
 
     def __init__(
@@ -46,6 +48,7 @@ class WorkerGroup:
         clock: Clock,
         outputs: Mapping[int, Show],
         env: Mapping[str, str] | None = None,
+        program: str = "",
     ) -> None:
         self.has_started = False
         """Set by ``perdure run`` once all workers have become ready."""
@@ -60,6 +63,8 @@ class WorkerGroup:
         self.shares_stdin = False
         """Set this to let the next worker inherit stdin, as debuggers need. It is then reset."""
         self._command, self._env, self._outputs = command, env or {}, outputs
+        self._program = program
+        self._deployed: Release | None = None  # None until a current worker has become ready
         self._grace_s = grace_s
         self._clock = clock
         self._backoffs = {f"handlers-{number + 1}": _backoff() for number in range(count)}
@@ -88,6 +93,9 @@ class WorkerGroup:
         returns the file descriptor to pass to ``SupervisorLink``.
         """
         with suppress(OSError):  # ``start`` retries
+            if Release.follow_links(self._program).locations:  # a fork would import through them
+                self.shares_stdin = True
+                return None
             worker = WorkerProcess(next(iter(self._backoffs)), self._outputs)
             if (channel := worker.fork()) is not None:
                 return channel
@@ -98,7 +106,7 @@ class WorkerGroup:
         """Starts the workers, without waiting for them."""
         for name in self._backoffs:
             if name in self._current:
-                self._adopt(self._current[name])
+                self._adopt(self._current[name], Release())
             else:
                 self._restarts[name] = asyncio.create_task(self._restart(name, 0))
 
@@ -117,7 +125,7 @@ class WorkerGroup:
         """
         async with self._reloading:
             try:
-                started = await self._replace([*self._backoffs], timeout_s)
+                started = await self._replace([*self._backoffs], timeout_s, None)
             except WorkerFailed as error:
                 self.reload_failure = str(error)
                 log.error("handlers.reload.failed", reason=error)
@@ -149,22 +157,30 @@ class WorkerGroup:
 
     # --- Starting and restarting ------------------------------------------------------------------
 
-    def _spawn(self, name: str, variables: Mapping[str, str]) -> WorkerProcess:
+    def _find_deployed(self) -> Release | None:
+        """Returns the release for restarts, or None if they have to follow the links."""
+        return None if self._deployed is None or self._deployed.is_deleted else self._deployed
+
+    def _spawn(self, name: str, variables: Mapping[str, str], release: Release) -> WorkerProcess:
         worker = WorkerProcess(name, self._outputs)
-        worker.spawn(self._command, {**self._env, **variables}, shares_stdin=self.shares_stdin)
+        command = [release.resolve(self._command[0]), *self._command[1:]]
+        env = {**self._env, **variables, **release.to_environment()}
+        worker.spawn(command, env, shares_stdin=self.shares_stdin)
         self.shares_stdin = False
-        self._adopt(worker)
+        self._adopt(worker, release)
         return worker
 
-    def _adopt(self, worker: WorkerProcess) -> None:
-        worker.on_report = partial(self._on_report, worker)
+    def _adopt(self, worker: WorkerProcess, release: Release) -> None:
+        worker.on_report = partial(self._on_report, worker, release)
         self._watchers[worker] = asyncio.create_task(self._watch(worker), name=worker.name)
         log.info("handlers.started", process=worker.name, pid=worker.child.pid)
 
     async def _restart(self, name: str, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
         try:
-            self._current[name] = self._spawn(name, await self.fetch_environment())
+            variables = await self.fetch_environment()
+            release = self._find_deployed() or Release.follow_links(self._program)
+            self._current[name] = self._spawn(name, variables, release)
         except (OSError, WorkerFailed) as error:  # Usually a temporary shortage or outage.
             self.last_failure = f"a worker can't be started: {error}"
             delay_ms = self._restart_later(name, 0)
@@ -194,8 +210,12 @@ class WorkerGroup:
             delay_ms = self._restart_later(name, self._clock.monotonic() - started)
             log.error("handlers.ended", process=name, code=code, restart_ms=delay_ms)
 
-    def _on_report(self, worker: WorkerProcess, report: Report, text: str) -> None:
-        if report is Report.REPLACE and worker not in self._recyclers and not self._is_stopping:
+    def _on_report(
+        self, worker: WorkerProcess, release: Release, report: Report, text: str
+    ) -> None:
+        if report is Report.READY and self._current.get(worker.name) is worker:
+            self._deployed = self._find_deployed() or release
+        elif report is Report.REPLACE and worker not in self._recyclers and not self._is_stopping:
             self._recyclers[worker] = asyncio.create_task(self._recycle(worker, text))
         elif report is Report.STOPPED:  # a thread that never ends would keep the process alive
             worker.kill_after(limits.HANDLER_EXIT_MS / 1000)
@@ -226,7 +246,7 @@ class WorkerGroup:
         while True:
             await self.wait_until(is_due)
             try:
-                await self._replace([name], limits.HANDLER_READY_MS / 1000)
+                await self._replace([name], limits.HANDLER_READY_MS / 1000, self._find_deployed())
             except WorkerFailed as error:
                 delay_ms = backoff.next_delay_ms(0)
                 log.error("handlers.recycle.failed", process=name, reason=error, retry_ms=delay_ms)
@@ -235,11 +255,14 @@ class WorkerGroup:
                 log.info("handlers.recycled", process=name, pid=worker.child.pid, reason=reason)
                 return
 
-    async def _replace(self, names: Sequence[str], timeout_s: float) -> list[WorkerProcess]:
+    async def _replace(
+        self, names: Sequence[str], timeout_s: float, release: Release | None
+    ) -> list[WorkerProcess]:
         """Starts replacements for the named workers, and returns them once all are ready.
 
         Only then are the old workers told to drain. If any replacement fails, all of the old
-        workers keep serving, and ``WorkerFailed`` is raised.
+        workers keep serving, and ``WorkerFailed`` is raised. Without a ``release``, this deploys
+        the one that the links point to now.
         """
         candidates = list[WorkerProcess]()
 
@@ -249,15 +272,17 @@ class WorkerGroup:
             return next(filter(None, (each.describe_failure() for each in candidates)), "")
 
         try:
+            release = release or Release.follow_links(self._program)
             async with asyncio.timeout(timeout_s):
                 variables = await self.fetch_environment()
                 if not self._is_stopping:
-                    candidates.extend(self._spawn(name, variables) for name in names)
+                    candidates.extend(self._spawn(name, variables, release) for name in names)
                 await self.wait_until(
                     lambda: find_failure() or all(each.is_ready for each in candidates)
                 )
             if failure := find_failure():
                 raise WorkerFailed(failure)
+            self._deployed = release
             for candidate in candidates:
                 self._promote(candidate)
         except TimeoutError:

@@ -352,7 +352,9 @@ def _make_group(options: argparse.Namespace) -> "WorkerGroup":
     command += ["--replace"] * options.replace
     command += [*_worker_options(options).to_arguments(), "--worker"]
     outputs = workers.forward_pipes()
-    return WorkerGroup(command, options.workers, options.grace, SystemClock(), outputs)
+    return WorkerGroup(
+        command, options.workers, options.grace, SystemClock(), outputs, program=options.program
+    )
 
 
 async def _supervise(options: argparse.Namespace, group: "WorkerGroup") -> None:

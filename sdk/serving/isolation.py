@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core import limits
 from perdure.core.processes.child_process import describe_exit
+from perdure.core.processes.release import take_release
 from perdure.core.processes.supervisor_link import Report, SupervisorLink
 from perdure.core.processes.worker_process import WorkerProcess
 from perdure.proto.supervision import IsolatedExit, IsolationRequest, RunningStep
@@ -52,7 +53,7 @@ class IsolatedWorkers:
         options = ["--isolated", asked.id, asked.deployment, self._directory, "--worker"]
         try:
             worker = WorkerProcess("isolated", {})
-            worker.spawn([*self._command, *options], {})
+            worker.spawn([*self._command, *options], take_release().to_environment())
         except OSError as error:
             _respond(exchange, IsolatedExit(f"couldn't be started: {error}", []))
         else:

@@ -7,12 +7,13 @@ import traceback
 from pathlib import Path
 from types import ModuleType
 
+from perdure.core.processes.release import Release, take_release
 from perdure.sdk.runtime.logs import filter_all_handlers
 from perdure.sdk.serving.app import App, find_app
 from perdure.sdk.serving.loaded_code import Origin
 from perdure.sdk.serving.program_finder import ProgramFinder
 from perdure.sdk.serving.unserved import describe_unserved_classes
-from perdure.sdk.source_location import find_raising_line
+from perdure.sdk.source_location import find_raising_line, is_in_user_folder
 
 _OURS = str(Path(__file__).parents[2])
 _IMPORT = str(Path(importlib.__file__).parent)
@@ -37,11 +38,14 @@ def load_app(program: str) -> App:
             during the import, or applies gevent's monkey patches.
     """
     path, _, name = program.partition(":")
+    release = take_release()
     directory, environment = os.getcwd(), dict(os.environ)
     finder = ProgramFinder()
     finder.install()
     finder.add_folder(Path.cwd())
-    file = _pin_release(path)
+    file = _pin_release(path, release)
+    if release.package:
+        finder.pin(path.partition(".")[0], Path(release.package))
     try:
         if file is None:
             module = _import_module(path)
@@ -95,16 +99,20 @@ def describe_failure(error: BaseException) -> str:
     return "".join(found.format()).rstrip()
 
 
-def _pin_release(path: str) -> Path | None:
+def _pin_release(path: str, release: Release) -> Path | None:
     """Resolves the symlinks that lead to a program, and returns its file unless it is a module.
 
     A deploy may switch a link such as ``/srv/current`` long before it replaces this process. Late
-    imports and steps' processes must still load the release that the handlers came from. The
-    environment variable keeps the link, so that a new worker follows it.
+    imports and steps' processes must still load the release that the handlers came from. Links
+    that a supervisor has already followed lead to its ``release``.
     """
     entries = {*map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep))}
     sys.path[:] = [os.path.realpath(each) if each in entries else each for each in sys.path]
-    return Path(path).resolve() if path.endswith(".py") else _find_hidden(path)
+    for index, folder in enumerate(sys.path):  # those of editable installations, for example
+        target = release.resolve(folder)
+        if is_in_user_folder(f"{folder}/") and is_in_user_folder(f"{target}/"):
+            sys.path[index] = target
+    return Path(release.resolve(path)).resolve() if path.endswith(".py") else _find_hidden(path)
 
 
 def _check_not_patched(path: str) -> None:

@@ -32,7 +32,7 @@ class ProgramFinder:
 
     def __init__(self) -> None:
         self._folders = set[str]()
-        self._renamed = dict[str, Path]()  # modules and packages whose names clash with a library
+        self._locations = dict[str, Path]()  # modules and packages that aren't searched for
         self._names = dict[str, str]()  # the name under which each file was first imported
         self._library_names = {*sys.stdlib_module_names, "perdure"}
 
@@ -45,6 +45,11 @@ class ProgramFinder:
         self._folders.add(str(folder))
         if str(folder) not in sys.path:
             sys.path.insert(0, str(folder))
+
+    def pin(self, name: str, location: Path) -> None:
+        """Makes a top-level module load from this file or folder, unless a library has its name."""
+        if name not in self._library_names:
+            self._locations[name] = location
 
     def name(self, file: Path) -> str:
         """Makes ``file`` importable, and returns its module name.
@@ -63,7 +68,7 @@ class ProgramFinder:
             self._library_names.add(first)
         if first in self._library_names or not _is_found(first, top):
             first = f"program_{first}".replace(".", "_")
-            self._renamed[first] = top
+            self._locations[first] = top
         return ".".join([first, *others])
 
     def find_spec(
@@ -74,8 +79,8 @@ class ProgramFinder:
         Name clashes with libraries are resolved. A user's file is reused if it has already been
         loaded under another name.
         """
-        if name in self._renamed:
-            found = _spec_of(name, self._renamed[name])
+        if name in self._locations:
+            found = _spec_of(name, self._locations[name])
         else:
             others = sys.meta_path[sys.meta_path.index(self) + 1 :]
             specs = (finder.find_spec(name, path, target) for finder in others)

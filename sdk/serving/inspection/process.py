@@ -15,6 +15,7 @@ from typing import Any
 from perdure.core import limits
 from perdure.core.executor import start_thread
 from perdure.core.processes.child_process import describe_exit, start_child
+from perdure.core.processes.release import take_release
 from perdure.proto.inspection_exchange import STILL_LOADING, InspectionRequest, WorkerReply
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.serialization.aes_gcm import AesGcmCodec
@@ -90,8 +91,9 @@ class ProcessDied(Exception):
 class ReplayProcess:
     """The worker's handle on a process that runs ``module``, which first receives ``setup``.
 
-    With ``is_new_code``, the process gets the environment of a new worker. Otherwise, it also gets
-    the variables that this worker's program has added, for example from a ``.env`` file.
+    With ``is_new_code``, the process gets the interpreter and environment that a reload would use.
+    Otherwise, it stays on this worker's release, and also gets the variables that the program has
+    added, for example from a ``.env`` file.
     """
 
     def __init__(
@@ -101,14 +103,20 @@ class ReplayProcess:
         program = pack(setup)
         self._socket, theirs = socket.socketpair()
         flags = ["-P", *["-O"] * sys.flags.optimize]
+        python, environment = sys.executable, {**(app._origin.environment or {})}
+        if is_new_code:
+            release = take_release()
+            python = release.python
+            if release.python_path:
+                environment["PYTHONPATH"] = release.python_path
         try:
             with theirs:
                 self._child = start_child(
-                    [sys.executable, *flags, "-c", _MAIN.format(module), str(theirs.fileno())],
+                    [python, *flags, "-c", _MAIN.format(module), str(theirs.fileno())],
                     pass_fds=[theirs.fileno()],
                     stdout=DEVNULL,
                     stderr=DEVNULL,
-                    env=app._origin.environment,
+                    env=environment,
                     inherits_env=not is_new_code,
                 )
         except OSError:
