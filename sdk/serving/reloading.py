@@ -1,7 +1,8 @@
 """Lets ``perdure reload`` replace the workers of a local ``perdure run --connect`` command.
 
 The workers' parent process, the *supervisor*, listens on a Unix socket. Other users can't access
-the socket's directory. The socket is named after the supervisor's working directory and process ID.
+the socket's directory. The socket is named after the supervisor's working directory, PID namespace
+and process ID, because containers may share the directory.
 
 The client sends one line with a timeout in seconds, and the supervisor responds with one line of
 JSON. Closing the connection early cancels the reload. The line ``check TRIAL`` instead asks for the
@@ -46,6 +47,7 @@ log = logger("handlers")
 
 _CHECK = "check "
 _SHARED = 0o077
+_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103  # of a Unix socket's address
 _RESPONSE_S = 60.0  # in addition to the timeout of the reload
 
 
@@ -59,7 +61,7 @@ async def accept_reloads(group: WorkerGroup, url: str) -> AsyncIterator[None]:
     try:
         _directory().mkdir(mode=0o700, exist_ok=True)
         _find_sockets("*")  # checks the directory's permissions, and removes stale sockets
-        path = _directory() / f"{_digest_of_cwd()}-{os.getpid()}.sock"
+        path = _choose_path()
         server = await asyncio.start_unix_server(partial(_respond, group, ServerRoute(url)), path)
     except OSError as error:
         log.warning("handlers.reload.unavailable", reason=error)
@@ -76,6 +78,7 @@ def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]
     """Asks local ``perdure run --connect`` supervisors to replace their workers with new ones.
 
     ``pid`` selects one supervisor. None selects all that were started in the current directory.
+    Supervisors in other containers are selected only if none in this container matches.
 
     Returns one dict per supervisor. The ``started`` key lists the new workers' PIDs. The
     ``draining`` key lists the PIDs of old workers that are still finishing their steps.
@@ -209,7 +212,7 @@ def _request_report(path: Path, trial: str, timeout_s: float) -> CheckReport:
 
 
 def _request(path: Path, timeout_s: float) -> dict[str, Any]:
-    name = f"`perdure run` (pid {path.stem.partition('-')[2]})"
+    name = f"`perdure run` (pid {path.stem.rpartition('-')[2]})"
     try:
         line = _exchange(path, str(timeout_s), max(timeout_s, 0) + _RESPONSE_S)
         response: dict[str, Any] = json.loads(line)
@@ -234,7 +237,21 @@ def _find_supervisors(pid: int | None) -> list[Path]:
         paths = _find_sockets(f"{_digest_of_cwd()}-*" if pid is None else f"*-{pid}")
     if pid is not None and not paths:
         raise WorkerFailed(f"process {pid} is not a `perdure run --connect` started by this user")
-    return paths
+    namespaces = {path: "".join(path.stem.split("-")[1:-1]) for path in paths}
+    if (own := _digest_of_namespace()) not in namespaces.values():
+        return paths  # this may be a sidecar
+    return [path for path in paths if namespaces[path] in (own, "")]
+
+
+def _choose_path() -> Path:
+    """Returns the path for this supervisor's socket.
+
+    If it would be too long, the name omits the namespace, as it does in releases before 0.13.0.
+    """
+    path = _directory() / f"{_digest_of_cwd()}-{_digest_of_namespace()}-{os.getpid()}.sock"
+    if len(bytes(path)) <= _PATH_BYTES_MAX:
+        return path
+    return path.with_stem(f"{_digest_of_cwd()}-{os.getpid()}")
 
 
 def _find_sockets(pattern: str) -> list[Path]:
@@ -263,3 +280,7 @@ def _directory() -> Path:
 
 def _digest_of_cwd() -> str:
     return sha256(os.getcwdb()).hexdigest()[:12]
+
+
+def _digest_of_namespace() -> str:
+    return sha256(pid_namespace().encode()).hexdigest()[:6]
