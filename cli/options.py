@@ -25,6 +25,7 @@ from perdure.cli.output import (
 )
 from perdure.cli.tls_trust import trusting
 from perdure.core.http_urls import complete_http_url
+from perdure.core.secret import may_have_password, redact_refused
 from perdure.core.text_files import explain_unreadable, read_text
 
 T = TypeVar("T")
@@ -247,8 +248,9 @@ def pairs(context: click.Context, parameter: click.Parameter, value: tuple[str, 
     found: dict[str, str] = {}
     for text in value:
         name, equals, content = text.partition("=")
-        if not equals or not name:
-            raise click.BadParameter(f"expected NAME=VALUE, not {text!r}", context, parameter)
+        if not equals or not name or ("://" in name and may_have_password(text)):
+            message = f"expected NAME=VALUE, not {redact_refused(text)!r}"
+            raise click.BadParameter(message, context, parameter)
         found[name] = content
     return found
 
@@ -306,7 +308,8 @@ def check_url(context: click.Context, parameter: click.Parameter, value: str | N
         return complete_http_url(value)
     except ValueError as error:
         raise click.BadParameter(
-            f"{value!r} is not a valid URL ({error}); expected a URL such as {DEFAULT_ADMIN_URL}",
+            f"{redact_refused(value)!r} is not a valid URL ({error}); "
+            f"expected a URL such as {DEFAULT_ADMIN_URL}",
             context,
             parameter,
         ) from error

@@ -7,7 +7,9 @@ host ``9080`` as the address 0.0.35.120.
 import re
 import socket
 from ipaddress import AddressValueError, IPv6Address
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
+
+from perdure.core.secret import UNESCAPED_PASSWORD, redact_refused
 
 SYNTAX = "http(s)://host[:port][/path]"
 
@@ -45,11 +47,33 @@ def check_http_url(url: str) -> str:
     Raises:
         ValueError: The URL is invalid. The message suggests a correction if possible.
     """
-    if (problem := _problem(url)) is None:
+    if _problem(url) is None:
         return url
-    meant = _guess(url)
-    is_guess = meant != url and _problem(meant) is None
+    shown = redact_refused(url)  # both the reason and the guess may quote parts of it
+    if (problem := _problem(shown)) is None:
+        raise ValueError(UNESCAPED_PASSWORD if "@" in shown else f"expected {SYNTAX}")
+    meant = _guess(shown)
+    is_guess = meant != shown and _problem(meant) is None
     raise ValueError(f"{problem}: did you mean {meant}?" if is_guess else problem)
+
+
+def split_server_url(url: str, schemes: str = "http:// or https://") -> SplitResult:
+    """Splits the URL of a perdure server. ``schemes`` lists the choices for the error message.
+
+    Raises:
+        ValueError: The URL has another scheme, or an invalid host or port.
+    """
+    try:
+        parts = urlsplit(url)
+        _ = parts.port
+    except ValueError:  # Its message may quote a part of the password.
+        problem = "its host or port is invalid"
+    else:
+        if parts.scheme in ("http", "https") and parts.hostname:
+            return parts
+        problem = f"it must start with {schemes}"
+    advice = f" ({UNESCAPED_PASSWORD})" if "@" in url else ""
+    raise ValueError(f"{redact_refused(url)!r} is not a valid server URL: {problem}{advice}")
 
 
 def check_host(host: str) -> None:

@@ -6,12 +6,15 @@ from typing import Generic, TypeVar
 T = TypeVar("T", str, bytes)
 
 MASK = "***"
+UNESCAPED_PASSWORD = "special characters in a user name or password must be percent-encoded"
 # These patterns are compiled on first use, which saves time at startup.
 _CREDENTIALS = r"""(?x)
       (?<=//) [^/?#"]* @                              # A password may contain "@" or "'".
     | (?<=//) [^/?#"\[:]* : (?!\d*[/?#,'"]) .*? @     # No port follows, so this is a password too.
     | (?: ^ | (?<=^['"]) | (?<=:/) ) [\w.%-]+ : [^/]+ @  # The "//" is missing.
 """
+# A scheme, if there is one, and then anything with a colon up to the last "@".
+_POSSIBLE_CREDENTIALS = r"(?is)([^:@]*://|https?:?/+)?+(.*:.*)@"
 _ORIGIN = r"[^?#]*?//[^/?#]*"
 # Without a slash before it, only "?name=" is taken for a query.
 _BEFORE_QUERY = r"[^?#/]*/[^?#]*[?#]|[^?]*\?(?=[^=]+=)"
@@ -53,6 +56,25 @@ def redact_urls(text: str, *, shows_path: bool = False) -> str:
     if text.startswith("service://"):
         return text
     return re.sub(r"\S+", lambda word: _redact_word(word[0], shows_path=shows_path), text)
+
+
+def may_have_password(url: str) -> bool:
+    """Returns whether a URL, which may be malformed, has a colon and an "@" after its scheme."""
+    return re.match(_POSSIBLE_CREDENTIALS, url) is not None
+
+
+def redact_refused(url: str) -> str:
+    """Hides the credentials and query of a rejected URL, so that an error can quote it.
+
+    A password that wasn't percent-encoded may contain any character, including spaces. Everything
+    that could be part of it is hidden, up to the last "@".
+    """
+    if match := re.match(_POSSIBLE_CREDENTIALS, url):
+        rest = url[match.end() :]
+        if "?" in match[2]:  # The "@" may have been in a query, whose other values are secret too.
+            rest = rest.partition("&")[0]
+        url = f"{match[1] or ''}{MASK}@{rest}"
+    return redact_urls(url, shows_path=True)
 
 
 def _redact_word(word: str, *, shows_path: bool) -> str:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from perdure.cli.output import print_warning
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.secret import redact_urls
+from perdure.core.secret import redact_refused
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.storage.object_store import ObjectStore
 
@@ -29,7 +29,7 @@ def open_destination(
         try:
             config = replace(config, destination=parse_destination(destination))
         except ValueError as error:
-            message = redact_urls(f"{option} {destination}: {error}", shows_path=True)
+            message = f"{option} {redact_refused(destination)}: {error}"
             raise click.UsageError(message) from error
     store = open_store(config)
     if store is None:

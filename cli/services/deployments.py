@@ -16,6 +16,7 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_facts, emit_rows, print_message
 from perdure.core.http_urls import complete_http_url
+from perdure.core.secret import redact_refused
 
 _PROGRAM = "perdure.program"
 """The metadata key that marks deployments whose workers connect to the server."""
@@ -224,7 +225,7 @@ def _address(address: str, use_http_11: bool, assume_role_arn: str | None) -> Do
     try:
         return {"uri": complete_http_url(address), "use_http_11": use_http_11}
     except ValueError as error:
-        raise click.UsageError(f"{address!r}: {error}") from error
+        raise click.UsageError(f"{redact_refused(address)!r}: {error}") from error
 
 
 def _services(row: Document) -> str:

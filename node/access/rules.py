@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.errors import NoRuleFits
 from perdure.core.http_urls import check_http_url
+from perdure.core.secret import redact_refused
 from perdure.node.access.permissions import Grant, make_grant
 
 Claims = Mapping[str, Any]
@@ -143,7 +144,8 @@ def check_issuer_url(url: str) -> None:
     parts = urlsplit(check_http_url(url))
     if parts.scheme != "https" and not _is_loopback(parts.hostname or ""):
         raise ValueError(
-            f"{url} must use https, because an attacker could otherwise substitute their own keys"
+            f"{redact_refused(url)} must use https, because an attacker could otherwise "
+            "substitute their own keys"
         )
 
 

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from perdure.core.errors import InvalidConfiguration
-from perdure.core.secret import redact_urls
+from perdure.core.secret import UNESCAPED_PASSWORD, redact_refused, redact_urls
 from perdure.core.variables import CONFIG_VARIABLE, IMAGE_VARIABLE, is_node_variable
 from perdure.node.config.model import TABLES, Config, Setting, settings
 from perdure.node.config.restate_keys import (
@@ -145,9 +145,9 @@ class _Layers(msgspec.Struct):
         try:
             value = setting.kind.parse(raw)
         except ValueError as error:
-            is_secret = setting.kind.name == "headers"
-            shown = "" if is_secret else f" = {raw!r}"
-            raise _invalid_value(f"{key}{shown} ({source.name}): {error}") from None
+            if setting.kind.name == "headers":  # the whole value is a secret
+                raise _invalid_value(f"{key} ({source.name}): {error}") from None
+            raise _refuse(key, raw, source, setting.kind.parse) from None
         self.values[setting.path] = value
         self.sources[setting.key] = source
 
@@ -308,6 +308,29 @@ def _path_of(stem: str) -> KeyPath:
 # --- Both ---------------------------------------------------------------------------------------
 
 
+def _refuse(
+    key: str, raw: object, source: ValueSource, parse: Callable[[object], object]
+) -> InvalidConfiguration:
+    """Returns the error for a value that ``parse`` has rejected.
+
+    A parser may quote any fragment of its input, so the reason comes from parsing a redacted copy.
+    """
+    shown, reason = _redact_value(raw), UNESCAPED_PASSWORD
+    try:
+        parse(shown)
+    except ValueError as error:
+        reason = str(error)
+    return _invalid_value(f"{key} = {shown!r} ({source.name}): {reason}")
+
+
+def _redact_value(raw: object) -> object:
+    if isinstance(raw, list):
+        return [*map(_redact_value, raw)]
+    if isinstance(raw, dict):
+        return {name: _redact_value(value) for name, value in raw.items()}
+    return redact_refused(raw) if isinstance(raw, str) and "@" in raw else raw
+
+
 def _invalid_value(message: str) -> InvalidConfiguration:
     # The reason may repeat a URL or suggest a correction of it, so the whole message is redacted.
     return InvalidConfiguration(redact_urls(message, shows_path=True))
@@ -325,8 +348,8 @@ def _apply_foreign(
         if translation.convert is not None:
             try:
                 raw = translation.convert(raw)
-            except ValueError as error:
-                raise _invalid_value(f"{written} = {raw!r} ({source.name}): {error}") from None
+            except ValueError:
+                raise _refuse(written, raw, source, translation.convert) from None
         if raw is None:
             return
         layers.put(SETTINGS[translation.path], raw, written, source)

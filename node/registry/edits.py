@@ -19,6 +19,7 @@ from perdure.core.errors import (
     ServiceTypeChanged,
 )
 from perdure.core.http_urls import check_http_url
+from perdure.core.secret import redact_refused
 from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import (
     Deployment,
@@ -128,7 +129,7 @@ def normalize_uri(uri: str) -> str:
     try:
         parts = urlsplit(check_http_url(uri))
     except ValueError as error:
-        raise BadRequest(f"uri {uri!r}: {error}") from error
+        raise BadRequest(f"uri {redact_refused(uri)!r}: {error}") from error
     if (parts.hostname or "").endswith(CONNECTED_DOMAIN):
         raise BadRequest(
             "uri: this type of address is reserved for programs, which register automatically "

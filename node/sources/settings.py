@@ -12,6 +12,7 @@ from perdure.core.limits import (
     SOURCE_OPTIONS_MAX,
     SOURCE_PENDING_MAX,
 )
+from perdure.core.secret import may_have_password, redact_refused
 from perdure.engine.tables.ruleset import ALL_HANDLERS
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.webhooks.secrets import check_reference, read_secret
@@ -66,10 +67,10 @@ def split_source(source: str) -> tuple[str, str, str]:
         SubscriptionInvalid: The URL is malformed.
     """
     match = _SOURCE.fullmatch(source)
-    if match is None:
+    if match is None or may_have_password(source):  # other errors would quote its parts
         raise SubscriptionInvalid(
-            f"source {source!r}: expected kafka://CLUSTER/TOPIC or postgres://DATABASE/TABLE, with "
-            "a cluster or database that you have added"
+            f"source {redact_refused(source)!r}: expected kafka://CLUSTER/TOPIC or "
+            "postgres://DATABASE/TABLE, with a cluster or database that you have added"
         )
     return match[1], match[2], match[3]
 
@@ -82,7 +83,9 @@ def split_sink(sink: str) -> tuple[str, str]:
     """
     service, slash, handler = sink.removeprefix(_SINK).partition("/")
     if not (sink.startswith(_SINK) and service and slash and handler) or "/" in handler:
-        raise SubscriptionInvalid(f"sink {sink!r}: expected service://SERVICE/HANDLER")
+        raise SubscriptionInvalid(
+            f"sink {redact_refused(sink)!r}: expected service://SERVICE/HANDLER"
+        )
     return service, handler
 
 

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
-from urllib.parse import urlsplit
 
 from perdure.core.clock import SystemClock
+from perdure.core.http_urls import split_server_url
 from perdure.core.limits import KIB
 from perdure.sdk.client.idempotency_keys import trim_key
 from perdure.sdk.client.loop_pools import LoopPools
@@ -58,11 +58,8 @@ class Transport:
         self.timeout_s = None if timeout is None else to_seconds("timeout", timeout)
         if self.timeout_s is not None and not self.timeout_s > 0:
             raise ValueError(f"timeout must be positive or None, not {timeout!r}")
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError(
-                f"{url!r} is not a valid server URL: it must start with http:// or https://"
-            )
+        parts = split_server_url(url)
+        assert parts.hostname is not None
         is_secure = parts.scheme == "https"
         port = parts.port or (443 if is_secure else 80)
         self.origin = Origin(parts.scheme, parts.hostname, port, None if is_secure else "HTTP/1.1")

@@ -17,13 +17,14 @@ import socket
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 from uuid import uuid4  # noqa: TID251 - only for the worker's opaque ID
 
 import msgspec
 
 from perdure.core import limits
 from perdure.core.escaping import escape
+from perdure.core.http_urls import split_server_url
 from perdure.core.processes.process_identity import pid_namespace
 from perdure.proto.supervision import IsolationRequest
 from perdure.sdk.runtime.failures import describe_error
@@ -338,8 +339,5 @@ def check_url(text: str) -> None:
     Raises:
         ValueError: The address isn't an HTTP, HTTPS or Unix socket URL.
     """
-    if socket_path(text):
-        return
-    url = urlsplit(text)
-    if url.scheme not in ("http", "https") or not url.hostname:
-        raise ValueError(f"{text} must start with http://, https:// or unix:")
+    if not socket_path(text):
+        split_server_url(text, "http://, https:// or unix:")

@@ -11,6 +11,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from perdure.core.secret import redact_refused
 from perdure.core.text_files import explain_unreadable, read_text
 from perdure.web.codec_interface import Headers
 from perdure.web.upgrade import UNIX, Answer, send_alone, socket_path, upgrade_to_websocket
@@ -40,7 +41,8 @@ class ServerRoute:
         self._fallbacks = 0  # consecutive connections that needed the fallback
 
     def __str__(self) -> str:
-        return self._address() + (" over WebSocket" if self._last_upgrade == _WEBSOCKET else "")
+        address = self._address() if self.is_local else redact_refused(self._url)
+        return address + (" over WebSocket" if self._last_upgrade == _WEBSOCKET else "")
 
     @property
     def is_local(self) -> bool:

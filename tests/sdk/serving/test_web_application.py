@@ -158,7 +158,7 @@ def test_program_has_the_name_of_the_module_with_the_application(
 
 def test_mistakes_are_errors_at_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PERDURE_INGRESS_URL", "localhost:8080")
-    with pytest.raises(ValueError, match=r"localhost:8080 must start with http://"):
+    with pytest.raises(ValueError, match=r"localhost:8080.* must start with http://"):
         perdure.connected(letters)
     monkeypatch.setattr("perdure.sdk.serving.app.declared", [])
     with pytest.raises(ValueError, match="declares no services: import the modules"):
