@@ -119,6 +119,7 @@ class Administration:
             ),
             snapshots=node.snapshotter.statistics() if node.snapshotter is not None else None,
             outcomes=self._count_outcomes(),
+            task_outcomes={key: each.copy() for key, each in node.activity.outcomes.tasks.items()},
             coalesced_calls=node.activity.coalesced_calls,
             coalesced_runs=node.activity.coalesced_runs,
             flagged_runs=node.activity.flagged_runs,
@@ -173,7 +174,8 @@ class Administration:
             for handler in registry.deployments[deployment].services[service].handlers
         }
         # The counts are copied, because a thread renders them while invocations keep ending.
-        return registered | {key: each.copy() for key, each in self._node.activity.outcomes.items()}
+        counted = self._node.activity.outcomes.handlers
+        return registered | {key: each.copy() for key, each in counted.items()}
 
     def _count_processes(self) -> dict[str, int]:
         """Returns how many workers are accepting new calls, keyed by service name.

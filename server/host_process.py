@@ -1,6 +1,6 @@
 """Dependency injection for a node, so that tests and embedding programs can replace its parts."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -64,12 +64,16 @@ class HostProcess(msgspec.Struct, frozen=True):
             return observe
 
         def extended(
-            store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
+            store: PartitionStore,
+            command: Command,
+            actions: list[Action],
+            is_leading: bool,
+            awaited: Container[InvocationId],
         ) -> None:
             for ended in (each for each in actions if isinstance(each, InvocationEnded)):
                 if not isinstance(store.invocations.get(ended.id), Completed):
                     on_unretained(ended.id, ended.result)
             if observe is not None:
-                observe(store, command, actions, is_leading)
+                observe(store, command, actions, is_leading, awaited)
 
         return extended

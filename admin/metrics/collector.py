@@ -5,7 +5,7 @@ maintenance, sources and streams have their own modules. All other metrics are d
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import perdure
 from perdure.admin.maintenance.checks.problems import count_findings
@@ -34,9 +34,11 @@ from perdure.admin.metrics.metric_types import (
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.stream_metrics import collect_streams
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.core.limits import STATISTICS_ROWS_PER_DAY_MAX
 from perdure.engine.tables.schedules import RunStatus
 from perdure.node.access.authenticator import PortStatistics
 from perdure.node.invoker.attempt_stats import AttemptEnd, AttemptStatistics
+from perdure.node.partition.outcome_counts import OutcomeCounts
 from perdure.node.schedules.statistics import ScheduleStatistics
 from perdure.node.webhooks.statistics import WebhookStatistics
 
@@ -73,10 +75,10 @@ def _responses_by_status(node: NodeStatistics) -> Series:
             yield ("http", str(status), partition), count
 
 
-def _invocations_by_outcome(node: NodeStatistics) -> Series:
-    for (service, handler), outcomes in node.outcomes.items():
+def _by_outcome(counted: Iterable[tuple[tuple[str, ...], OutcomeCounts]]) -> Series:
+    for names, outcomes in counted:
         for outcome, count in outcomes.counts.items():
-            yield (service, handler, outcome), count
+            yield (*names, outcome), count
 
 
 def _nodes_by_state(node: NodeStatistics) -> Series:
@@ -221,7 +223,7 @@ _INVOCATIONS: tuple[Row[NodeStatistics], ...] = (
         "Finished invocations: `succeeded`, `rejected` with a 4xx error, `failed` with any other "
         "error, `timed_out` at their deadline, `canceled` or `killed`. Starts at 0 for each "
         "registered handler. Counted by the partition's leader, so use the sum over all nodes.",
-        _invocations_by_outcome,
+        lambda n: _by_outcome(n.outcomes.items()),
         "service",
         "handler",
         "outcome",
@@ -233,6 +235,37 @@ _INVOCATIONS: tuple[Row[NodeStatistics], ...] = (
         lambda n: ((key, each.duration_ms / 1000) for key, each in n.outcomes.items()),
         "service",
         "handler",
+    ),
+    counter(
+        "perdure_unawaited_rejections_total",
+        "The `rejected` invocations in `perdure_invocations_total` for which no client or handler "
+        "was waiting when they ended, such as sends and scheduled runs.",
+        lambda n: ((key, each.unawaited_rejections) for key, each in n.outcomes.items()),
+        "service",
+        "handler",
+    ),
+)
+
+DJANGO_TASKS: tuple[Row[NodeStatistics], ...] = (
+    counter(
+        "perdure_django_tasks_total",
+        "The invocations in `perdure_invocations_total` that ran a Django task, by task. A task's "
+        "series appear when it first finishes. A node counts up to "
+        f"{STATISTICS_ROWS_PER_DAY_MAX:,} tasks separately. Further ones share an empty `task`, "
+        "and all counts then restart on the next UTC day.",
+        lambda n: _by_outcome(n.task_outcomes.items()),
+        "service",
+        "handler",
+        "task",
+        "outcome",
+    ),
+    counter(
+        "perdure_django_task_unawaited_rejections_total",
+        "The invocations in `perdure_unawaited_rejections_total` that ran a Django task, by task.",
+        lambda n: ((key, each.unawaited_rejections) for key, each in n.task_outcomes.items()),
+        "service",
+        "handler",
+        "task",
     ),
 )
 
@@ -386,6 +419,7 @@ METRICS: tuple[Metric, ...] = (
     *metrics_of(_BUILD_AND_INGRESS),
     *stream_metrics.METRICS,
     *metrics_of(_INVOCATIONS),
+    *metrics_of(DJANGO_TASKS),
     *metrics_of(_RUNTIME),
     *metrics_of(node_metrics.NODE),
     *metrics_of(node_metrics.PARTITION),
@@ -412,6 +446,7 @@ def collect(node: NodeStatistics) -> Iterator[Sample]:
     yield from sample_rows(_BUILD_AND_INGRESS, node)
     yield from collect_streams(node.ingress)
     yield from sample_rows(_INVOCATIONS, node)
+    yield from sample_rows(DJANGO_TASKS, node)
     yield from sample_rows(_RUNTIME, node)
     yield from sample_rows(node_metrics.NODE, node)
     yield from sample_each(node_metrics.PARTITION, runtime.partitions, lambda p: str(p.partition))

@@ -47,6 +47,8 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     pools: tuple[PoolStatistics, ...] = ()
     # Finished invocations, keyed by service and handler.
     outcomes: Mapping[tuple[str, str], OutcomeCounts] = {}
+    # Those that ran a Django task, keyed by service, handler and task.
+    task_outcomes: Mapping[tuple[str, str, str], OutcomeCounts] = {}
     # Calls rejected because a queue was full, keyed by the rule's pattern.
     rejected_calls: Mapping[str, int] = {}
     # Debounced or batched calls and the resulting runs, keyed by ``Service/handler``.

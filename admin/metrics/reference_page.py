@@ -41,6 +41,7 @@ The [bundled alert rules](monitoring.md#prometheus-alerts) cover these and more.
   than they can process.
 - `perdure_invocations_total{{outcome=~"failed|timed_out"}}` shows which handlers are failing. The
   hourly statistics count the same invocations, but their failures also include `rejected`.
+  `perdure_django_tasks_total` breaks them down by Django task.
 - `perdure_invocations_paused` counts the invocations that won't continue until they are resumed.
 - If you use snapshots, `perdure_snapshots_is_sound` must be 1. `perdure_snapshots_set_lag_seconds`
   should barely exceed `perdure_snapshots_interval_seconds`. With continuous backup, watch

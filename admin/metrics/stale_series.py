@@ -50,6 +50,9 @@ def without_removed(
             ),
         ),
         outcomes={key: each for key, each in node.outcomes.items() if has_service(key[0])},
+        task_outcomes={
+            key: each for key, each in node.task_outcomes.items() if has_service(key[0])
+        },
         coalesced_calls=of_handlers(node.coalesced_calls),
         coalesced_runs=of_handlers(node.coalesced_runs),
     )

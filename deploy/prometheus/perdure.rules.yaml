@@ -45,12 +45,19 @@ groups:
           summary: "{{ $value }} calls to {{ $labels.service }} are waiting on {{ $labels.node_name }}, which has no worker for it"
           description: "Start the program, or check its log to see why it can't start or connect. `perdure deployments list` shows which workers are connected. If the service was renamed or removed, deploy it again until its calls have finished, or kill them."
       - alert: PerdureBacklogGrowing
-        # The window is much shorter than `for`, so that a bulk send leaves it before the alert fires.
-        expr: sum by (cluster_name, service) (perdure_service_waiting_invocations) > 100 and sum by (cluster_name, service) (delta(perdure_service_waiting_invocations[10m])) > 0
+        # The backlog either grows steadily, or is above its recent low point while that low point rises. Each window
+        # of 75 minutes contains the low point before an hourly batch, even a late one. A single bulk send meets either
+        # condition for little longer than it takes to send, and at different times, so it doesn't last for `for`.
+        expr: >-
+          sum by (cluster_name, service) (perdure_service_waiting_invocations) > 100
+          and (sum by (cluster_name, service) (delta(perdure_service_waiting_invocations[10m])) > 0
+          or sum by (cluster_name, service) (perdure_service_waiting_invocations)
+          > (min_over_time(sum by (cluster_name, service) (perdure_service_waiting_invocations)[75m:])
+          > min_over_time(sum by (cluster_name, service) (perdure_service_waiting_invocations)[75m:] offset 75m)))
         for: 1h
         labels: { severity: warn }
         annotations:
-          summary: "{{ $value }} calls to {{ $labels.service }} in {{ $labels.cluster_name }} are waiting for a worker, and the backlog has been growing for an hour"
+          summary: "{{ $value }} calls to {{ $labels.service }} in {{ $labels.cluster_name }} are waiting for a worker, and the backlog has been growing for at least an hour"
           description: "Calls are arriving faster than the workers finish them. Add workers, raise their concurrency, or check whether the handlers have become slower."
       - alert: PerdureWorkerFrozen
         expr: max by (cluster_name) (perdure_worker_problems{problem="frozen"}) > 0
@@ -95,15 +102,34 @@ groups:
           summary: "sticky invocations in {{ $labels.cluster_name }} are waiting for {{ $value }} hosts that have no worker"
           description: "`perdure cluster status` lists the hosts. Start a worker there, or move the invocations to another host."
       - alert: PerdureFailureRateHigh
+        # Django's tasks share a handler, which is reported only if none of its tasks is.
         expr: >-
-          sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m]))
+          (sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total{outcome=~"failed|timed_out"}[15m]))
+          / sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total[15m])) > 0.05
+          and sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total{outcome=~"failed|timed_out"}[15m])) >= 5)
+          or on (cluster_name, service, handler)
+          (sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m]))
           / sum by (cluster_name, service, handler) (increase(perdure_invocations_total[15m])) > 0.05
-          and sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m])) >= 5
+          and sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m])) >= 5)
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the invocations of {{ $labels.service }}/{{ $labels.handler }} in {{ $labels.cluster_name }} have failed or missed their deadline in the last 15 minutes"
+          summary: "{{ $value | humanizePercentage }} of the invocations of {{ $labels.service }}/{{ $labels.handler }}{{ with $labels.task }} ({{ . }}){{ end }} in {{ $labels.cluster_name }} have failed or missed their deadline in the last 15 minutes"
           description: "These invocations have ended, and won't be retried. `perdure invocations list --status failed` lists those that are retained, and `perdure invocations describe ID` shows the error."
+      - alert: PerdureRejectionRateHigh
+        expr: >-
+          (sum by (cluster_name, service, handler, task) (increase(perdure_django_task_unawaited_rejections_total[15m]))
+          / sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total[15m])) > 0.9
+          and sum by (cluster_name, service, handler, task) (increase(perdure_django_task_unawaited_rejections_total[15m])) >= 5)
+          or on (cluster_name, service, handler)
+          (sum by (cluster_name, service, handler) (increase(perdure_unawaited_rejections_total[15m]))
+          / sum by (cluster_name, service, handler) (increase(perdure_invocations_total[15m])) > 0.9
+          and sum by (cluster_name, service, handler) (increase(perdure_unawaited_rejections_total[15m])) >= 5)
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the invocations of {{ $labels.service }}/{{ $labels.handler }}{{ with $labels.task }} ({{ . }}){{ end }} in {{ $labels.cluster_name }} have ended with a 4xx error that no caller was waiting for in the last 15 minutes"
+          description: "These invocations won't be retried. Check for input that the handler no longer accepts, or for expired credentials. The nodes log the errors as invocation.failed, and `perdure invocations list --status failed` lists the invocations that are retained."
       - alert: PerdureInvocationsKeepFailing
         expr: sum by (cluster_name) (perdure_invoker_failing) > 0
         for: 10m

@@ -1,7 +1,7 @@
 """Collects statistics and notifies the web UI of changes as partitions apply their logs."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Container, Iterable
 
 from perdure.core.ids import InvocationId
 from perdure.core.limits import HISTORY_ENTRIES_MAX, KIB
@@ -36,7 +36,7 @@ from perdure.node.partition.invocation_phases import (
     time_spent,
     with_waits,
 )
-from perdure.node.partition.outcome_counts import OutcomeCounts
+from perdure.node.partition.outcome_counts import Outcomes
 from perdure.proto.step_reports import HANDLER
 
 # Reading a journal entry takes up to 6 us, and larger entries count as several. With this pause per
@@ -54,8 +54,7 @@ class Activity:
     def __init__(self, now_ms: int = 0) -> None:
         self.history = InvocationHistory(now_ms)
         self.change_feed = ChangeFeed()
-        # Keyed by service and handler.
-        self.outcomes: defaultdict[tuple[str, str], OutcomeCounts] = defaultdict(OutcomeCounts)
+        self.outcomes = Outcomes()
         self.hook_events: Counter[tuple[str, str]] = Counter()
         self.rejected_calls: Counter[str] = Counter()  # keyed by rule pattern
         # The number of coalesced runs and of the calls in them, keyed by ``Service/handler``.
@@ -65,13 +64,23 @@ class Activity:
         self.changed_replays = 0  # invocations that were replayed with different arguments
 
     def observe(
-        self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
+        self,
+        store: PartitionStore,
+        command: Command,
+        actions: list[Action],
+        is_leading: bool,
+        awaited: Container[InvocationId],
     ) -> None:
-        """Updates the history, counters and change feed after a record has been applied."""
+        """Updates the history, counters and change feed after a record has been applied.
+
+        ``awaited`` contains the invocations whose results clients were waiting for.
+        """
         # Every replica applies the record, so only the leader counts it.
         if is_leading:
             for action in actions:
                 if type(action) is InvocationEnded and action.spec is not None:
+                    target = action.spec.target
+                    self.outcomes.add(target, action, action.id in awaited, store.time_ms)
                     self._add_to_history(store, action)
                 elif type(action) is HookCalled:
                     self.hook_events[action.hook, action.event] += 1
@@ -96,7 +105,6 @@ class Activity:
 
     def _add_to_history(self, store: PartitionStore, action: InvocationEnded) -> None:
         ended = _ended(store, action)
-        self.outcomes[ended.service, ended.handler].add(action)
         handler = self.history.add(ended)
         if handler.is_sample_due(ended.at_ms):
             row = store.invocations.get(action.id)

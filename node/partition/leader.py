@@ -413,7 +413,7 @@ class Leader:
         leadership announcement.
         """
         if self.observe is not None:
-            self.observe(self._processor.store, command, actions, self._is_leading)
+            self.observe(self._processor.store, command, actions, self._is_leading, self.waiters)
         if not self._is_leading:
             for action in actions:
                 if isinstance(action, LeaderAnnounced):

@@ -1,6 +1,6 @@
 """The interfaces that connect a leader to other partitions, to observers, and to streams."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Protocol
 
 from perdure.core.errors import PerdureError
@@ -32,10 +32,11 @@ RouteDropped = Callable[[PartitionId, int, int], None]
 Called as ``(source, target, sequence)``.
 """
 
-Observe = Callable[[PartitionStore, Command, list[Action], bool], None]
+Observe = Callable[[PartitionStore, Command, list[Action], bool, Container[InvocationId]], None]
 """A callback that sees every applied record, on followers as well as on the leader.
 
-Called as ``(store, command, actions, is_leading)``.
+Called as ``(store, command, actions, is_leading, awaited)``. ``awaited`` contains the invocations
+that clients are waiting for, including those that this record ends.
 """
 
 

@@ -46,7 +46,12 @@ class ScopedCluster(SimulatedCluster):
             local.leader.rule_adoption.update()
 
     def _observe(
-        self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
+        self,
+        store: PartitionStore,
+        command: Command,
+        actions: list[Action],
+        is_leading: bool,
+        awaited: object,
     ) -> None:
         """Checks each record on each replica: no full pool has got another invocation."""
         usage = check_pools(store)

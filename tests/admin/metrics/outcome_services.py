@@ -37,3 +37,13 @@ async def wait(ctx: restate.Context) -> None:
 
 
 APP = restate.app([jobs])
+
+tasks = restate.VirtualObject("DjangoTask")
+
+
+@tasks.handler(kind="shared")
+async def run(ctx: restate.ObjectSharedContext, status: int) -> None:
+    await ctx.service_call(answer, status)
+
+
+TASKS_APP = restate.app([tasks])

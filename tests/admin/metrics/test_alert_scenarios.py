@@ -22,10 +22,12 @@ pytestmark = [
 
 Scenario = Mapping[str, str]
 
-MINUTES = 180
+MINUTES = 480
 DAY = 86400
 WAITING = "perdure_service_waiting_invocations"
 WORKERS = "perdure_service_processes"
+UNAWAITED = "perdure_unawaited_rejections_total handler=deliver"
+TASK_UNAWAITED = "perdure_django_task_unawaited_rejections_total handler=deliver task=invoice"
 SET_LAG = "perdure_snapshots_set_lag_seconds"
 SET_INTERVAL = "perdure_snapshots_interval_seconds"
 EXPIRY = "perdure_certificate_expiry_timestamp_seconds"
@@ -46,6 +48,22 @@ def jump(to: float) -> str:
 
 def ended(outcome: str, handler: str = "deliver", node: str = "fir") -> str:
     return f"perdure_invocations_total outcome={outcome} handler={handler} node_name={node}"
+
+
+def task_ended(task: str, outcome: str) -> str:
+    return f"perdure_django_tasks_total outcome={outcome} handler=deliver task={task}"
+
+
+def backlog(batches: Mapping[int, int], start: int = 0) -> Scenario:
+    """Returns the backlog of workers that finish 100 calls a minute, given the batches' minutes."""
+    waiting = [start]
+    for minute in range(MINUTES):
+        waiting.append(max(waiting[-1] + batches.get(minute, 0) - 100, 0))
+    return {WAITING: " ".join(map(str, waiting))}
+
+
+def hourly(calls: int) -> dict[int, int]:
+    return dict.fromkeys(range(0, MINUTES, 60), calls)
 
 
 def commits(seconds: str, count: str) -> Scenario:
@@ -123,6 +141,45 @@ FIRING: dict[tuple[str, str], Scenario] = {
     ("FailureRateHigh", "failures are spread over nodes"): {
         ended("failed", node=node): jump(2) for node in ("fir", "oak", "elm")
     },
+    ("FailureRateHigh", "another task is busy and healthy"): {
+        task_ended("invoice", "failed"): rising(1),
+        task_ended("thumbnail", "succeeded"): rising(1000),
+        ended("failed"): rising(1),
+        ended("succeeded"): rising(1000),
+    },
+    ("FailureRateHigh", "failures are spread over tasks"): {
+        **{task_ended(task, "failed"): jump(2) for task in ("invoice", "thumbnail", "export")},
+        ended("failed"): jump(6),
+    },
+    ("RejectionRateHigh", "a job is rejected every minute"): {
+        UNAWAITED: rising(1),
+        ended("rejected"): rising(1),
+    },
+    ("RejectionRateHigh", "a few sends still succeed"): {
+        UNAWAITED: rising(95),
+        ended("rejected"): rising(95),
+        ended("succeeded"): rising(5),
+    },
+    ("RejectionRateHigh", "another task is busy and healthy"): {
+        TASK_UNAWAITED: rising(1),
+        task_ended("invoice", "rejected"): rising(1),
+        task_ended("thumbnail", "succeeded"): rising(1000),
+        UNAWAITED: rising(1),
+        ended("rejected"): rising(1),
+        ended("succeeded"): rising(1000),
+    },
+    ("BacklogGrowing", "hourly batches pile up"): backlog(hourly(12_000)),
+    ("BacklogGrowing", "hourly batches pile up slowly"): backlog(hourly(6200)),
+    ("BacklogGrowing", "hourly batches start at irregular times"): backlog(
+        {minute + minute // 60 % 2 * 10: calls for minute, calls in hourly(9000).items()}
+    ),
+    ("BacklogGrowing", "hourly batches pile up as nodes take turns"): {
+        f"{WAITING} node_name={node}": " ".join(
+            value if minute // 40 % 2 == turn else "0"
+            for minute, value in enumerate(backlog(hourly(12_000))[WAITING].split())
+        )
+        for turn, node in enumerate(("fir", "oak"))
+    },
     ("ServiceWithoutProcess", "a call waits"): {WORKERS: steady(0), WAITING: jump(1)},
     ("BacklogGrowing", "steady growth"): {WAITING: rising(180, start=400)},
     ("BacklogGrowing", "growth with dips"): {
@@ -168,6 +225,20 @@ QUIET: dict[tuple[str, str], Scenario] = {
         **{ended(outcome): rising(100) for outcome in ("rejected", "canceled", "killed")},
     },
     ("FailureRateHigh", "a restart resets old failures"): {ended("failed"): "500+0x30 0+0x60"},
+    ("FailureRateHigh", "a task fails occasionally"): {
+        task_ended("invoice", "failed"): rising(1),
+        task_ended("invoice", "succeeded"): rising(99),
+    },
+    ("RejectionRateHigh", "some cards are declined"): {
+        UNAWAITED: rising(60),
+        ended("rejected"): rising(60),
+        ended("succeeded"): rising(40),
+    },
+    ("RejectionRateHigh", "callers receive the errors"): {
+        UNAWAITED: rising(1),
+        ended("rejected"): rising(100),
+    },
+    ("RejectionRateHigh", "too few rejections"): {UNAWAITED: jump(4), ended("rejected"): jump(4)},
     ("ClusterWarning", "only a note"): {"perdure_cluster_problems severity=note": steady(1)},
     ("SyncSlow", "one slow sync before an idle night"): {
         "perdure_wal_sync_seconds": f"0.001+0x9 0.6 0.6 {steady(0)}"
@@ -187,8 +258,17 @@ QUIET: dict[tuple[str, str], Scenario] = {
         WAITING: steady(5),
     },
     ("BacklogGrowing", "a bulk send drains"): {WAITING: f"0 0+20000x3 60000-100x{MINUTES}"},
-    ("BacklogGrowing", "a half-hour bulk send drains"): {WAITING: "0+2000x30 60000-100x150"},
-    ("BacklogGrowing", "short"): {WAITING: rising(0.5)},
+    ("BacklogGrowing", "a half-hour bulk send drains"): {WAITING: f"0+2000x30 60000-100x{MINUTES}"},
+    ("BacklogGrowing", "two bulk sends drain"): backlog({10: 20_000, 130: 20_000}),
+    ("BacklogGrowing", "hourly batches finish in time"): backlog(hourly(5900)),
+    ("BacklogGrowing", "a bulk send drains between hourly batches"): backlog(
+        hourly(3000) | {5: 40_000}
+    ),
+    ("BacklogGrowing", "hourly batches keep a backlog level"): backlog(hourly(6000), start=5000),
+    ("BacklogGrowing", "a restart hides a draining backlog"): {
+        WAITING: "60000-100x99 0 0 49800-100x380"
+    },
+    ("BacklogGrowing", "short"): {WAITING: rising(0.2)},
     ("BacklogGrowing", "long but level"): {WAITING: steady(5000)},
     ("ClusterMissing", "one node is removed"): {
         "perdure_build_info node_name=fir": "1+0x9 stale",

@@ -36,18 +36,21 @@ _OF_CLUSTER = {
 def test_alerts_use_existing_metrics_and_labels() -> None:
     known = series_names()
     for alert in alerts():
-        expression, name = alert["expr"], alert["alert"]
-        names = _NAME.findall(expression)
-        assert names or expression.startswith("up{"), name
-        asked = set(_MATCHER.findall(expression))
-        said = set(_LABEL.findall(str(alert["annotations"])))
-        kept = {label.strip() for group in _BY.findall(expression) for label in group.split(",")}
-        assert not kept or said <= kept, (name, said, kept)
-        for metric_name in names:
-            assert metric_name in known, (name, metric_name)
-            metric = known[metric_name]
-            extra = {"quantile"} if metric.kind is Kind.SUMMARY else set[str]()
-            assert asked | kept | said <= {*metric.labels, *_COMMON, *extra}, name
+        # A fallback has fewer labels, so the annotations can only be checked against the rest.
+        preferred, *fallbacks = alert["expr"].split(" or on ")
+        name, annotated = alert["alert"], set(_LABEL.findall(str(alert["annotations"])))
+        for expression in (preferred, *fallbacks):
+            names = _NAME.findall(expression)
+            assert names or expression.startswith("up{"), name
+            asked = set(_MATCHER.findall(expression))
+            said = annotated if expression is preferred else set[str]()
+            kept = {each.strip() for group in _BY.findall(expression) for each in group.split(",")}
+            assert not kept or said <= kept, (name, said, kept)
+            for metric_name in names:
+                assert metric_name in known, (name, metric_name)
+                metric = known[metric_name]
+                extra = {"quantile"} if metric.kind is Kind.SUMMARY else set[str]()
+                assert asked | kept | said <= {*metric.labels, *_COMMON, *extra}, name
 
 
 def test_alerts_use_rates_only_for_counters() -> None:

@@ -22,11 +22,22 @@ pytestmark = pytest.mark.slow
 
 TOTAL, SECONDS = "perdure_invocations_total", "perdure_invocation_seconds_total"
 PAUSED = "perdure_invocations_paused"
+UNAWAITED = "perdure_unawaited_rejections_total"
+TASKS = "perdure_django_tasks_total"
+TASKS_UNAWAITED = "perdure_django_task_unawaited_rejections_total"
 
 
 @pytest.fixture(scope="module")
 def jobs() -> Iterator[str]:
     url, process = serve("tests.admin.metrics.outcome_services:APP")
+    yield url
+    process.kill()
+    process.wait()
+
+
+@pytest.fixture
+def tasks() -> Iterator[str]:
+    url, process = serve("tests.admin.metrics.outcome_services:TASKS_APP")
     yield url
     process.kill()
     process.wait()
@@ -84,6 +95,7 @@ def test_series_start_at_zero_for_each_handler(node: ScenarioRunner) -> None:
     counts = {(s["service"], s["handler"], s["outcome"]): n for s, n in scrape.samples(TOTAL)}
     assert counts == {("Jobs", each, outcome): 0 for each in handlers for outcome in OUTCOMES}
     assert {s["handler"]: n for s, n in scrape.samples(SECONDS)} == dict.fromkeys(handlers, 0)
+    assert {s["handler"]: n for s, n in scrape.samples(UNAWAITED)} == dict.fromkeys(handlers, 0)
 
 
 def test_outcomes_are_told_apart_and_not_counted_again(node: ScenarioRunner) -> None:
@@ -122,6 +134,39 @@ def test_outcomes_are_told_apart_and_not_counted_again(node: ScenarioRunner) -> 
         await harness.open()
         await harness.call("/Jobs/answer", 200)
         assert counted(await harness.scrape()) == {("answer", "succeeded"): 1}
+
+    node.run(scenario(node.harness))
+
+
+def test_rejection_is_unawaited_only_if_no_client_waits(node: ScenarioRunner) -> None:
+    async def scenario(harness: MetricsHarness) -> None:
+        assert (await harness.call("/Jobs/answer", 404)).status == 404
+        for status in (200, 402, 422, 500):
+            await harness.call("/Jobs/answer/send", status)
+        scrape = await until(harness.scrape, lambda scrape: scrape.total(TOTAL) == 5)
+        assert scrape.total(TOTAL, outcome="rejected") == 3
+        assert scrape.total(UNAWAITED) == 2
+        assert not [*scrape.samples(TASKS)]
+
+    node.run(scenario(node.harness))
+
+
+def test_django_tasks_are_also_counted_separately(node: ScenarioRunner, tasks: str) -> None:
+    async def scenario(harness: MetricsHarness) -> None:
+        await harness.register(tasks)
+        for task, status in [("resize", 200), ("resize", 200), ("mail", 500), ("charge", 402)]:
+            await harness.call(f"/DjangoTask/{task}/run/send", status)
+        scrape = await until(harness.scrape, lambda scrape: scrape.total(TOTAL) == 8)
+        assert {(s["task"], s["outcome"]): n for s, n in scrape.samples(TASKS) if n} == {
+            ("resize", "succeeded"): 2,
+            ("mail", "failed"): 1,
+            ("charge", "rejected"): 1,
+        }
+        assert {s["task"]: n for s, n in scrape.samples(TASKS_UNAWAITED) if n} == {"charge": 1}
+        # The handler that the task called was rejected too, but the task was waiting for it.
+        assert {s["handler"]: n for s, n in scrape.samples(UNAWAITED) if n} == {"run": 1}
+        of_handler = [n for s, n in scrape.samples(TOTAL) if s["service"] == "DjangoTask"]
+        assert (len(of_handler), sum(of_handler)) == (len(OUTCOMES), 4)
 
     node.run(scenario(node.harness))
 

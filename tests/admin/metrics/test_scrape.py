@@ -16,7 +16,7 @@ from tests.admin.metrics.metrics_harness import (
 from tests.support.polling import until
 
 from perdure.admin.metrics import cluster_metrics, maintenance_metrics, source_metrics
-from perdure.admin.metrics.collector import HANDLERS, HOOKS, METRICS, POOLS
+from perdure.admin.metrics.collector import DJANGO_TASKS, HANDLERS, HOOKS, METRICS, POOLS
 from perdure.admin.metrics.metric_types import Kind, metrics_of
 from perdure.admin.metrics.node_metrics import PERIODIC
 from perdure.storage.lmdb_store import LmdbStore
@@ -62,7 +62,7 @@ DASHBOARD_NAMES = (
 TASKS = "restate_invoker_invocation_tasks_total"
 
 # A single node doesn't have the metrics of a cluster, but for its problems. Those of scopes, hooks,
-# hosts, programs and subscriptions need an entry.
+# Django tasks, hosts, programs and subscriptions need an entry.
 _OF_SEVERAL = (
     *set(cluster_metrics.METRICS) - set(metrics_of(cluster_metrics.PROBLEMS)),
     *maintenance_metrics.METRICS,
@@ -70,6 +70,7 @@ _OF_SEVERAL = (
     *metrics_of(POOLS),
     *metrics_of(HOOKS),
     *metrics_of(HANDLERS),
+    *metrics_of(DJANGO_TASKS),
     *(metric for metric in METRICS if {"host", "program"} & {*metric.labels}),
     *(metric for metric in source_metrics.METRICS if metric.labels),
 )
