@@ -205,6 +205,7 @@ class Administration:
             checks=self._checks.reports(),
             pauses=self._node.rule_store.ruleset.pauses,
             stalls=self._stall_watch.stalls,
+            held_schedules=self._stall_watch.held_schedules,
             paused_invocations=sum(leader.count_paused() for leader in leaders),
         )
 

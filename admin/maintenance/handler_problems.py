@@ -20,7 +20,7 @@ from perdure.admin.maintenance.problem_text import (
     moment,
 )
 from perdure.admin.maintenance.problem_types import Problem, ProblemAction, Severity, list_names
-from perdure.admin.maintenance.stalls import Stall, stall_problems
+from perdure.admin.maintenance.stalls import Queue, Stall, held_schedule_problems, stall_problems
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.ruleset import ServicePause
 from perdure.node.invoker.scheduling.missing_hosts import HostWait
@@ -85,6 +85,8 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     waiting: dict[str, int] = {}
     # The paused invocations in the partitions that this node leads, for any kind of deployment.
     paused_invocations: int = 0
+    # The schedules that are held up by a run that hasn't stalled, for any kind of deployment.
+    held_schedules: tuple[Queue, ...] = ()
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -149,6 +151,7 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
         yield _of_absent(idle, name, "")
     yield from _host_problems(findings.missing_hosts, name)
     yield from stall_problems(findings.stalls)
+    yield from held_schedule_problems(findings.held_schedules)
     stuck = Counter[str]()
     for each in findings.incompatibilities:
         stuck[each.handler] += each.count

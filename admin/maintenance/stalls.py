@@ -5,7 +5,7 @@ A schedule, a handler's slots, a pool and an object are all treated as a queue b
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Literal, get_args
 
 import msgspec
@@ -152,6 +152,29 @@ def stall_problems(stalls: Iterable[Stall]) -> Iterator[Problem]:
     if len(groups) > _PROBLEMS_MAX:
         what = f"only {_PROBLEMS_MAX} of {len(groups)} stalled queues are listed"
         yield Problem(Severity.WARNING, what, "look for `queue.stalled` in the log")
+
+
+def held_schedule_problems(schedules: Sequence[Queue]) -> Iterator[Problem]:
+    """Yields a note for each schedule that is held up by a run that hasn't stalled.
+
+    A run that polls forever looks like one that is meant to last, so this is never a warning.
+    """
+    advice = "if that isn't intended, cancel the run, and give its handler a deadline"
+    for schedule in schedules[:_PROBLEMS_MAX]:
+        id = schedule.holders[0]
+        yield linked_problem(
+            Severity.NOTE,
+            compose(
+                "the schedule {} is held up: its runs are skipped or queued until {} finishes",
+                link("schedule", schedule.name),
+                link("invocation", id),
+            ),
+            compose("{}. See `perdure invocations describe {}`", advice, id),
+            compose(advice),
+        )
+    if len(schedules) > _PROBLEMS_MAX:
+        what = f"more schedules are held up than the {_PROBLEMS_MAX} that are listed"
+        yield Problem(Severity.NOTE, what, "see `perdure schedules list`")
 
 
 def _describe(stall: Stall) -> Spans:

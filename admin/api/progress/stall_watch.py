@@ -26,11 +26,13 @@ class StallWatch:
 
     def __init__(self) -> None:
         self.stalls: tuple[Stall, ...] = ()
+        # The schedules that are overdue, although the run ahead of them hasn't stalled.
+        self.held_schedules: tuple[Queue, ...] = ()
         self._scans: dict[int, StoredQueues] = {}
         self._moved_at_ms: dict[tuple[QueueKind, str], int] = {}
 
     async def run(self, context: Context) -> None:
-        """Refreshes ``stalls`` until cancelled."""
+        """Refreshes ``stalls`` and ``held_schedules`` until cancelled."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL_MS / 1000)
             try:
@@ -41,18 +43,22 @@ class StallWatch:
     async def _check(self, context: Context) -> None:
         now_ms = context.clock.now_ms()
         queues = self._with_last_moves(await find_slot_queues(context, GRACE_MS))
-        stalled = [stall.queue for stall in self.stalls]
+        reported = [*(stall.queue for stall in self.stalls), *self.held_schedules]
         for partition, local in enumerate(context.runtime.partitions):
             if local.leader.is_leading:
                 scan = self._scans.setdefault(partition, StoredQueues(partition, GRACE_MS))
-                queues += scan.read_next(local, stalled, now_ms)
+                queues += scan.read_next(local, reported, now_ms)
                 await asyncio.sleep(0)
         holders = (id for queue in queues if queue.is_overdue(now_ms) for id in queue.holders)
         progress = await collect_progress(context, holders)
         by_kind: dict[QueueKind, list[Stall]] = {}
+        held: list[Queue] = []
         for queue in queues:
             if stall := find_stall(queue, progress, now_ms):
                 by_kind.setdefault(queue.kind, []).append(stall)
+            elif queue.kind == "schedule" and queue.is_overdue(now_ms):
+                held.append(queue)
+        self.held_schedules = tuple(sorted(held, key=lambda queue: queue.name)[:_STALLS_MAX])
         stalls = tuple(stall for group in by_kind.values() for stall in group[:_STALLS_MAX])
         _log_changes(self.stalls, stalls)
         self.stalls = stalls

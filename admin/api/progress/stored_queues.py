@@ -33,22 +33,22 @@ class StoredQueues:
         self._grace_ms = grace_ms
         self._cursors: dict[QueueKind, bytes] = {}
 
-    def read_next(self, local: LocalPartition, stalled: list[Queue], now_ms: int) -> list[Queue]:
-        """Returns the queues on the next pages, and the current state of the ``stalled`` ones."""
+    def read_next(self, local: LocalPartition, reported: list[Queue], now_ms: int) -> list[Queue]:
+        """Returns the queues on the next pages, and the current state of the ``reported`` ones."""
         store = local.processor.store
         silent = islice(self._silent_objects(local, now_ms), PAGE_ROWS)
-        locks = self._read("object", store.locks, stalled, silent)
-        schedules = self._read("schedule", store.schedules, stalled)
+        locks = self._read("object", store.locks, reported, silent)
+        schedules = self._read("schedule", store.schedules, reported)
         queues = [self._of_object(store, key, row) for key, row in locks.items()]
         queues += (self._of_schedule(store, key, row) for key, row in schedules.items())
         return [queue for queue in queues if queue is not None]
 
     def _read(
-        self, kind: QueueKind, table: Rows[V], stalled: list[Queue], hints: Iterable[bytes] = ()
+        self, kind: QueueKind, table: Rows[V], reported: list[Queue], hints: Iterable[bytes] = ()
     ) -> dict[bytes, V]:
         page = table.scan(self._cursors.get(kind, b""), PAGE_ROWS)
         self._cursors[kind] = table.after(page[-1][0]) if len(page) == PAGE_ROWS else b""
-        rows = (queue.row for queue in stalled if queue.kind == kind and queue.row)
+        rows = (queue.row for queue in reported if queue.kind == kind and queue.row)
         keys = [*(key for partition, key in rows if partition == self._partition), *hints]
         return {key: row for key in keys if (row := table.get(key)) is not None} | dict(page)
 

@@ -2,7 +2,14 @@
 
 import pytest
 
-from perdure.admin.maintenance.stalls import InvocationProgress, Queue, find_stall, stall_problems
+from perdure.admin.maintenance.problem_types import Severity
+from perdure.admin.maintenance.stalls import (
+    InvocationProgress,
+    Queue,
+    find_stall,
+    held_schedule_problems,
+    stall_problems,
+)
 from perdure.core.ids import make_invocation_id
 from perdure.node.partition.invocation_history import EndedInvocation, InvocationHistory
 from perdure.node.partition.invocation_phases import Step
@@ -76,6 +83,14 @@ def test_many_stalls_are_summarized():
     assert "30 objects" in problem.what
     *listed, summary = stall_problems(judge("hung", name=str(each)) for each in range(30))
     assert f"{len(listed)} of 30" in summary.what
+
+
+def test_held_schedules_are_notes_and_many_are_summarized():
+    held = [Queue("schedule", f"Shop/export{each}", ("asleep",), 0, 0) for each in range(30)]
+    *listed, summary = held_schedule_problems(held)
+    assert {each.severity for each in (*listed, summary)} == {Severity.NOTE}
+    assert "Shop/export1 " in listed[1].what and "asleep" in listed[1].what
+    assert str(len(listed)) in summary.what
 
 
 def test_killed_runs_do_not_make_a_hang_usual():

@@ -137,9 +137,12 @@ async def stall_and_repair(cluster, worker, folder):
     worker.start()
     node = cluster.nodes[0]
 
-    async def read_stalls():
+    async def read_problems(text):
         problems = (await request(node.admin_port, "GET", "/perdure/cluster")).json()["problems"]
-        return sorted(each["what"] for each in problems if "stalled" in each["what"])
+        return [each for each in problems if text in each["what"]]
+
+    async def read_stalls():
+        return sorted(each["what"] for each in await read_problems("stalled"))
 
     await until(
         lambda: request(node.admin_port, "GET", "/services/Pooled"),
@@ -155,10 +158,15 @@ async def stall_and_repair(cluster, worker, folder):
     stalls = await until(read_stalls, is_expected)
     _, schedule = perdure(node, "schedules", "describe", "Prices/refresh", "--runs", "1")
     assert schedule["running_invocations"][0] in stalls[-1]
+    (held,) = await until(lambda: read_problems("is held up"), lambda notes: len(notes) == 1)
+    assert held["severity"] == "note" and "Prices/approve" in held["what"]
     # The first probe sets the LSNs that the node must reach, so a follower may fail it.
     await until(lambda: request(node.own_port, "GET", "/ready"), lambda probe: probe.status == 200)
     (folder / "repaired").touch()
     await until(read_stalls, lambda stalls: not stalls)
+    code, output = perdure(node, "schedules", "pause", "Prices/approve")
+    assert code == 0, output
+    await until(lambda: read_problems("is held up"), lambda notes: not notes)
 
 
 def test_timeout_still_counts_after_a_worker_has_died(tmp_path):
