@@ -119,6 +119,8 @@ class Disk(Protocol):
 
     def free_bytes(self) -> int: ...
 
+    def capacity_bytes(self) -> int: ...
+
 
 class OsFile:
     """A ``File`` backed by a file descriptor."""
@@ -285,6 +287,10 @@ class OsDisk:
     def free_bytes(self) -> int:
         status = os.statvfs(self.root)
         return status.f_bavail * status.f_frsize
+
+    def capacity_bytes(self) -> int:
+        status = os.statvfs(self.root)
+        return status.f_blocks * status.f_frsize
 
     def _report(self, error: OSError, path: Path) -> None:
         if error.errno not in _NO_DESCRIPTORS:

@@ -100,6 +100,9 @@ class MemoryDisk:
     def free_bytes(self) -> int:
         return _FREE_BYTES
 
+    def capacity_bytes(self) -> int:
+        return _FREE_BYTES
+
 
 def folder_of(name: str) -> str:
     """Returns the parent folder of a path."""

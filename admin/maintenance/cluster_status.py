@@ -155,6 +155,8 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     is_set_required_for_trimming: bool = False
     # How much more disk space should be free for snapshot sets.
     snapshot_shortfall_bytes: int = 0
+    # True while new work is still accepted, but the free space is close to the reserve.
+    is_disk_low: bool = False
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -135,6 +135,13 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
             "this is a bug, because the metadata assigned one segment to two nodes: keep all data "
             "directories, and report it",
         )
+    if status.findings.is_disk_low:
+        yield Problem(
+            Severity.WARNING,
+            f"the disk of {name} is nearly full: if it fills up, the node will reject new work",
+            "enlarge the volume, purge completed invocations, or free some space. `perdure disk "
+            "status` shows what is using the space",
+        )
 
 
 def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:

@@ -120,6 +120,7 @@ class MaintenanceService:
         """Returns the status of the cluster as this node sees it."""
         snapshotter, authenticators = self._node.snapshotter, self._node.authenticators
         now_ms = self._node.machine_clock.now_ms()
+        disk = self._runtime.disk_space.statistics()
         findings = MaintenanceResults(
             self.metadata.latest,
             self.logs.verifications(),
@@ -139,7 +140,8 @@ class MaintenanceService:
             is_set_required_for_trimming=(
                 self._cluster is not None and self._cluster.is_set_required_for_trimming
             ),
-            snapshot_shortfall_bytes=self._runtime.disk_space.statistics().snapshot_shortfall_bytes,
+            snapshot_shortfall_bytes=disk.snapshot_shortfall_bytes,
+            is_disk_low=disk.is_low,
         )
         return read_cluster_status(self._runtime, self._addresses, findings)
 

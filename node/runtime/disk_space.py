@@ -10,7 +10,12 @@ import msgspec
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.errors import DiskFull
-from perdure.core.limits import COPY_MARGIN_BYTES, DISK_CHECK_INTERVAL_MS, MIB
+from perdure.core.limits import (
+    COPY_MARGIN_BYTES,
+    DISK_CHECK_INTERVAL_MS,
+    DISK_FREE_AMPLE_BYTES,
+    MIB,
+)
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.commands import (
@@ -41,6 +46,10 @@ DISK_RESUME_BYTES = 16 * MIB
 # Compaction becomes urgent once snapshot sets lack this fraction (1/n) of the tables' size. That is
 # after the status has warned, and before sets fail.
 _URGENT_SHORTFALL_PARTS = 16
+# The status warns once less than this fraction (1/n) of the disk is free above the reserve. On a
+# small disk, the minimum keeps the warning in place for a while after new work is accepted again.
+_LOW_SPACE_PARTS = 20
+_LOW_SPACE_BYTES_MIN = 2 * DISK_RESUME_BYTES
 
 
 class DiskStatistics(msgspec.Struct, frozen=True):
@@ -54,6 +63,8 @@ class DiskStatistics(msgspec.Struct, frozen=True):
     compactor: CompactorStatistics = CompactorStatistics()
     # How much more should be free for snapshot sets. Always 0 without a destination.
     snapshot_shortfall_bytes: int = 0
+    # True while new work is still accepted, but the free space is close to the reserve.
+    is_low: bool = False
 
 
 class DiskSpace:
@@ -82,7 +93,7 @@ class DiskSpace:
         self.check_copies: Callable[[], int] | None = None
         self._free_bytes = self._available_bytes = self._copies_bytes = self._reserve_bytes = 0
         self._timer = Timer()
-        self.is_short = self._is_rejecting = False
+        self.is_short = self._is_low = self._is_rejecting = False
 
     def start(self, writer: WalWriter) -> None:
         """Starts monitoring. The log and all tables must be open."""
@@ -104,6 +115,8 @@ class DiskSpace:
         available = self._free_bytes + self.compactor.borrowed_bytes() + self._copies_bytes
         self._available_bytes = available
         is_short = available < self._reserve_bytes + (DISK_RESUME_BYTES if self.is_short else 0)
+        margin = _warning_margin_bytes(self.ports.disk.capacity_bytes())
+        self._is_low = not is_short and available < self._reserve_bytes + margin
         is_rejecting = is_short or self._is_cluster_full()
         if is_rejecting != self._is_rejecting:
             self._is_rejecting = is_rejecting
@@ -140,6 +153,7 @@ class DiskSpace:
             tables,
             self.compactor.statistics(),
             self._snapshot_shortfall_bytes(),
+            self._is_low,
         )
 
     def close(self) -> None:
@@ -217,3 +231,8 @@ def space_for_sets(table_sizes: Sequence[int]) -> int:
     """
     total, largest = sum(table_sizes), max(table_sizes, default=0)
     return max(total // 4, largest + total // 8) + 2 * COPY_MARGIN_BYTES
+
+
+def _warning_margin_bytes(capacity_bytes: int) -> int:
+    """Returns how much space must be free above the reserve for the status not to warn."""
+    return min(max(capacity_bytes // _LOW_SPACE_PARTS, _LOW_SPACE_BYTES_MIN), DISK_FREE_AMPLE_BYTES)

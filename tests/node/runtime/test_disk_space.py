@@ -87,6 +87,38 @@ def test_space_that_a_set_can_give_back_counts_as_free(
 
 
 @pytest.mark.parametrize(
+    ("capacity_mib", "free_mib", "is_low"),
+    [
+        (256, 100, False),
+        (256, 90, True),
+        (256, 60, False),  # A full disk is reported as such.
+        (20_000, 1100, False),
+        (20_000, 1000, True),
+        (4_000_000, 11_000, False),
+        (4_000_000, 10_000, True),
+    ],
+)
+def test_disk_is_low_shortly_before_its_reserve_without_snapshots(
+    capacity_mib: int, free_mib: int, is_low: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, loop = SimulatedNode(1), SimLoop(1)
+    life = CompactingLife(node, HEALED, loop)
+
+    async def run() -> None:
+        await life.boot()
+        monkeypatch.setattr(node.disk, "capacity_bytes", lambda: capacity_mib * MIB)
+        node.disk.capacity += free_mib * MIB - node.disk.free_bytes()
+        life.host.disk_space.measure()
+        statistics = life.host.disk_space.statistics()
+        assert (statistics.is_low, statistics.snapshot_shortfall_bytes) == (is_low, 0)
+
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.discard()
+
+
+@pytest.mark.parametrize(
     ("room_mib", "copies_mib", "is_compacted"), [(160, 0, False), (140, 0, True), (140, 100, False)]
 )
 def test_growth_is_reclaimed_before_sets_run_out_of_space(

@@ -216,6 +216,9 @@ class SimDisk(MemoryDisk):
     def free_bytes(self) -> int:
         return self.capacity - sum(inode.size() for inode in self._files.values())
 
+    def capacity_bytes(self) -> int:
+        return self.capacity
+
     # --- For tests ------------------------------------------------------------------------------
 
     def flip(self, name: str, offset: int, mask: int) -> None:

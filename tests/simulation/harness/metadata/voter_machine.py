@@ -160,6 +160,9 @@ class SimFolder:
     def free_bytes(self) -> int:
         return self._disk.free_bytes()
 
+    def capacity_bytes(self) -> int:
+        return self._disk.capacity_bytes()
+
 
 class _Root:
     """A path of a data directory, with only the operations that the product uses."""
