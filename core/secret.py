@@ -14,7 +14,7 @@ _CREDENTIALS = r"""(?x)
     | (?: ^ | (?<=^['"]) | (?<=:/) ) [\w.%-]+ : [^/]+ @  # The "//" is missing.
 """
 # A scheme, if there is one, and then anything with a colon up to the last "@".
-_POSSIBLE_CREDENTIALS = r"(?is)([^:@]*://|https?:?/+)?+(.*:.*)@"
+_POSSIBLE_CREDENTIALS = r"(?is)([^:@]*://|https?:?/+)?+([^:]*:.*)@"
 _ORIGIN = r"[^?#]*?//[^/?#]*"
 # Without a slash before it, only "?name=" is taken for a query.
 _BEFORE_QUERY = r"[^?#/]*/[^?#]*[?#]|[^?]*\?(?=[^=]+=)"
