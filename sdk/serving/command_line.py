@@ -32,7 +32,7 @@ from perdure.core.processes.worker_process import WorkerFailed
 from perdure.core.variables import find_node_variables
 from perdure.proto.supervision import FREEZE_LIMIT_PATH, ISOLATE_PATH, IsolationRequest
 from perdure.sdk.api.resources import close_resources
-from perdure.sdk.runtime.default_logging import frame_default_logging
+from perdure.sdk.runtime.console_logging import frame_console_records
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE, size_default_executor
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.connecting import Connector, Program, check_url
@@ -507,7 +507,7 @@ async def _serve_connections(options: argparse.Namespace, link: SupervisorLink) 
 
 def _load(options: argparse.Namespace) -> App:
     reset_signals_in_forks(_STOP_SIGNALS)
-    frame_default_logging()
+    frame_console_records()
     app = load_for_command(options.program)
     app._on_serve()
     return app

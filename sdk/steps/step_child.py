@@ -29,7 +29,7 @@ from perdure.core.executor import start_thread
 from perdure.core.processes.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.sdk import mistakes
 from perdure.sdk.errors import PauseForPeople
-from perdure.sdk.runtime.default_logging import frame_default_logging
+from perdure.sdk.runtime.console_logging import frame_console_records
 from perdure.sdk.runtime.propagation import set_variables
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 from perdure.sdk.runtime.slots import size_default_executor
@@ -204,7 +204,7 @@ def load_program(job: Job) -> ModuleType:
     """Imports a job's module, using the worker's import path, arguments and Django setup."""
     sys.path[:], sys.argv[:] = job.sys_path, job.argv
     sys.meta_path[1:1] = job.finders
-    frame_default_logging()
+    frame_console_records()
     mistakes.ignored_by_worker = job.ignored_warnings
     if job.logs is not None:
         logging.disable()  # the worker has already logged whatever the imports log

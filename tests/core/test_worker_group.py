@@ -128,9 +128,9 @@ def test_worker_that_a_thread_keeps_alive_is_logged_when_killed(
 
 LOGGING_WORKER = """
 import logging, subprocess, sys
-from perdure.sdk.runtime.default_logging import frame_default_logging
+from perdure.sdk.runtime.console_logging import frame_console_records
 
-frame_default_logging()
+frame_console_records()
 logging.error("no database", exc_info=KeyError("url"))
 if sys.argv[1] != "child":
     child = subprocess.run([*sys.orig_argv[:3], "child"], stderr=subprocess.PIPE)
@@ -154,7 +154,7 @@ def test_frames_reach_neither_failure_descriptions_nor_other_pipes() -> None:
 
 def read_framed_output(program: str) -> list[Output]:
     """Runs a program as the worker of a node that logs in JSON."""
-    setup = "from perdure.sdk.runtime.default_logging import frame_default_logging as f; f()"
+    setup = "from perdure.sdk.runtime.console_logging import frame_console_records as f; f()"
     lines = list[bytes]()
     worker = worker_process.WorkerProcess("handlers-1", {2: lambda _, new: lines.extend(new)})
     worker.spawn([sys.executable, "-c", f"{setup}\nimport logging\n{program}"], request_frames())

@@ -15,8 +15,8 @@ pytestmark = pytest.mark.slow
 
 SETUP = """
 import io, json, logging, logging.config, logging.handlers, os, sys
-from perdure.sdk.runtime.default_logging import frame_default_logging
-frame_default_logging()
+from perdure.sdk.runtime.console_logging import frame_console_records
+frame_console_records()
 log = logging.getLogger("shop")
 """
 FAIL = "log.error('two\\nlines', exc_info=KeyError('card'))"

@@ -29,7 +29,7 @@ class _Record(NamedTuple):
 
 
 @cache
-def frame_default_logging() -> None:
+def frame_console_records() -> None:
     """Patches the console's streams if a node has asked for frames.
 
     Call this before importing the program.
