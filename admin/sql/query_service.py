@@ -1,12 +1,13 @@
 """The query coordinator, which runs SQL statements for the admin API from the event loop.
 
-A statement is first planned in a thread. The leaders of the relevant partitions then flush their
-tables, open snapshots and capture their running sessions. The result is streamed in chunks, with
-backpressure from the client. A statement never blocks the rest of the node.
+A statement is first planned in a child process, as a trial, and then in a thread. The leaders of
+the relevant partitions then flush their tables, open snapshots and capture their running sessions.
+The result is streamed in chunks, with backpressure from the client.
 """
 
 import asyncio
 import contextlib
+import importlib
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -20,6 +21,7 @@ from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.remote_scan_client import RemoteReadView, open_all
 from perdure.admin.sql.remote_scan_server import RemoteScanServer
 from perdure.admin.sql.result_chunk import ResultChunk, ResultFormat
+from perdure.admin.sql.trial_planner import TrialPlanner
 from perdure.core.clock import Clock
 from perdure.core.errors import (
     PartitionUnavailable,
@@ -135,6 +137,7 @@ class QueryService:
         self._scan_server: RemoteScanServer | None = None
         if leaders is not None:
             self._scan_server = RemoteScanServer(self._tables, registry, leaders.transport, clock)
+        self._trial_planner = TrialPlanner(self._tables.partition_count)
         self._tickets = count(1)
         self._idle: list[Executor] = []
         self._threads: list[Executor] = []
@@ -150,7 +153,7 @@ class QueryService:
             RightMissing: The statement reads a table that is unavailable to restricted callers.
             QueryTooLarge: The statement exceeded its time or memory limit.
             PartitionUnavailable: A required partition has no leader.
-            QueryUnavailable: The query engine isn't installed.
+            QueryUnavailable: The query engine isn't installed, or can't be started.
             TooManyRequests: Too many statements are already queued.
         """
         if len(statement.text) > QUERY_STATEMENT_BYTES_MAX:
@@ -175,7 +178,8 @@ class QueryService:
         )
 
     def close(self) -> None:
-        """Cancels all statements and stops the threads."""
+        """Cancels all statements and stops the threads and the child process."""
+        self._trial_planner.close()
         for execution in list(self._executions):
             execution.cancel()
         for thread in self._threads:
@@ -204,12 +208,14 @@ class QueryService:
 
         It gives up after a time limit, and never retries once a chunk has been yielded.
         """
+        await run_in_executor(thread, _load_engine)
+        planned = await self._plan_after_trial(thread, statement)
         started = self._clock.monotonic()
         backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
             has_output = False
             try:
-                chunks = self._run_once(thread, statement, started)
+                chunks = self._run_once(thread, planned, statement.format, started)
                 async with aclosing(chunks):
                     async for chunk in chunks:
                         has_output = True
@@ -221,16 +227,20 @@ class QueryService:
             else:
                 return
             await asyncio.sleep(backoff.next_delay_ms() / 1000)
+            planned = await self._plan_after_trial(thread, statement)
 
-    async def _run_once(
-        self, thread: Executor, statement: Statement, started: float
-    ) -> AsyncGenerator[ResultChunk]:
+    async def _plan_after_trial(self, thread: Executor, statement: Statement) -> "Planned":
         partition_count = self._tables.partition_count
         memory = self._limits.memory_bytes_max
-        planned = await run_in_executor(thread, lambda: _plan(statement, partition_count, memory))
+        async with self._trial_planner.admit(statement.text):
+            return await run_in_executor(thread, lambda: _plan(statement, partition_count, memory))
+
+    async def _run_once(
+        self, thread: Executor, planned: "Planned", result_format: ResultFormat, started: float
+    ) -> AsyncGenerator[ResultChunk]:
         view = await self._open(planned, self._remaining_seconds(started))
         try:
-            execution = _prepare(planned, view, statement.format)
+            execution = _prepare(planned, view, result_format)
             async with aclosing(
                 self._stream(thread, execution, self._remaining_seconds(started))
             ) as chunks:
@@ -336,9 +346,9 @@ class QueryService:
         self._idle.append(thread)
 
 
-def _plan(statement: Statement, partition_count: int, memory_bytes_max: int) -> "Planned":
+def _load_engine() -> None:
     try:
-        from perdure.admin.sql import execution
+        importlib.import_module("perdure.admin.sql.execution")
     except ImportError as error:
         is_missing = isinstance(error, ModuleNotFoundError)
         if not is_missing and (error.name or "").startswith("perdure"):
@@ -347,7 +357,12 @@ def _plan(statement: Statement, partition_count: int, memory_bytes_max: int) -> 
         raise QueryUnavailable(
             f"the query engine {what} ({error}): pip install 'perdure[server,sql]'"
         ) from error
-    return execution.plan(
+
+
+def _plan(statement: Statement, partition_count: int, memory_bytes_max: int) -> "Planned":
+    from perdure.admin.sql.execution import plan
+
+    return plan(
         statement.text,
         partition_count,
         memory_bytes_max,

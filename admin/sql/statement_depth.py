@@ -47,7 +47,8 @@ def check_depth(statement: str) -> None:
     if estimate_depth(statement) > QUERY_DEPTH_MAX:
         raise QueryRefused(
             "the statement chains too many operators, such as OR or UNION: use IN (…) or VALUES "
-            "for a long list"
+            "for a long list. Also put a space between an operator and a comment, and between a "
+            "number and a string, or the rest of the statement counts as one chain"
         )
 
 

@@ -52,6 +52,14 @@ def test_long_chain_is_rejected(start: str, link: str) -> None:
         plan(start + link * 10_000, 1)
 
 
+def test_refusal_mentions_a_comment_after_an_operator() -> None:
+    ids = _join(", ", "'inv_{:036}'", 150)
+    statement = f"select count(*) *{{}}/* percent */ 100 from sys_invocation where id in ({ids})"
+    with pytest.raises(QueryRefused, match="space between an operator and a comment"):
+        check_depth(statement.format(""))
+    check_depth(statement.format(" "))
+
+
 def _join(separator: str, item: str, count: int) -> str:
     return separator.join(item.format(number) for number in range(count))
 
