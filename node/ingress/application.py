@@ -103,7 +103,7 @@ if TYPE_CHECKING:  # loaded with the first request that needs them
 
 log = logger("ingress")
 
-_BROWSER_HEADERS = frozenset({b"origin", b"sec-fetch-site"})
+_BROWSER_HEADERS = frozenset({b"origin", b"sec-fetch-site", b"accept-language"})
 _STOPPING = "this node is stopping: retry, or use another node"
 
 P = TypeVar("P", bound=Pending)
@@ -610,7 +610,9 @@ class IngressApplication:
 
     def _refuse_cross_site(self, exchange: Exchange) -> bool:
         """Rejects a browser's request if its website may not use this port. Returns True if so."""
-        if (error := self._cross_site.find_refusal(exchange.headers)) is None:
+        address = exchange.get_extra_info("sockname")
+        port = address[1] if isinstance(address, tuple) else None
+        if (error := self._cross_site.find_refusal(exchange.headers, port)) is None:
             return False
         self._stats.count(status_of(error.http_status, False))
         response = responses.rejection(error)

@@ -3,6 +3,9 @@
 An open port on a loopback address trusts whoever can reach it, and a browser lets every page reach
 it. Such a port may also be published by a reverse proxy, whose requests are left alone. A page
 can't imitate a proxy: adding a header takes a preflight request, which is refused.
+
+A website that points its own name at this machine (DNS rebinding) needs no preflight, so it can add
+any header. Its ``Host`` gives it away, because that has the ingress's port rather than a proxy's.
 """
 
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -19,10 +22,16 @@ log = logger("ingress")
 ORIGINS_LOGGED_MAX = 16
 
 _ORIGIN_CHARACTERS_MAX = 200
+# No website can register a name in these domains.
+_PRIVATE_DOMAINS = (".localhost", ".localdomain", ".local", ".internal", ".test", ".home.arpa")
 _PROXY_PREFIXES = (b"forwarded", b"via", b"x-forwarded-", b"x-real-ip")
 _ALLOW = "to allow all websites, set `ingress.cors = true`"
 _FORWARD = "if the request came through your reverse proxy, have it add `X-Forwarded-For`"
 _ADVICE = f"{_FORWARD}. Otherwise, serve the page from localhost or, {_ALLOW}"
+_REBINDING_ADVICE = (
+    "a browser used a public hostname with the ingress's own port, as in a DNS rebinding attack. "
+    f"Use localhost or a reverse proxy on another port or, {_ALLOW}"
+)
 _PROTECT = f"require API keys with `perdure auth close ingress`. Alternatively, {_ALLOW}"
 
 
@@ -34,11 +43,18 @@ class CrossSiteGuard:
         self._cors = cors
         self._logged: set[str] = set()
 
-    def find_refusal(self, headers: Headers) -> CrossSiteRequest | None:
-        """Returns the error with which to reject a request, or None to serve it."""
+    def find_refusal(self, headers: Headers, port: int | None) -> CrossSiteRequest | None:
+        """Returns the error with which to reject a request, or None to serve it.
+
+        ``port`` is the TCP port on which the request arrived, if any.
+        """
         if self._cors or not self._gate.is_local or self._gate.is_closed:
             return None
-        if (origin := find_foreign_origin(headers)) is None:
+        if (origin := find_rebound_origin(headers, port)) is not None:
+            advice = _REBINDING_ADVICE
+        elif (origin := find_foreign_origin(headers)) is not None:
+            advice = _ADVICE
+        else:
             return None
         origin = origin[:_ORIGIN_CHARACTERS_MAX]
         if not self._gate.access.refuses_cross_site:
@@ -46,10 +62,10 @@ class CrossSiteGuard:
                 log.warning("ingress.cross_site.allowed", origin=origin, advice=_PROTECT)
             return None
         if self._is_first(origin):
-            log.warning("ingress.cross_site.refused", origin=origin, advice=_ADVICE)
+            log.warning("ingress.cross_site.refused", origin=origin, advice=advice)
         return CrossSiteRequest(
             "this ingress is local and requires no API key, so it rejects requests from other "
-            f"websites: {_ADVICE}"
+            f"websites: {advice}"
         )
 
     def _is_first(self, origin: str) -> bool:
@@ -64,7 +80,7 @@ def find_foreign_origin(headers: Headers) -> str | None:
 
     The origin is ``"null"`` if the page conceals it. Returns None for all other requests.
     """
-    fields = {name: value.decode("latin-1").lower() for name, value in headers}
+    fields = _decode(headers)
     if any(name.startswith(_PROXY_PREFIXES) for name in fields) or not _is_cross_site(fields):
         return None
     # Images and links send no origin, but a GET request is enough to call some handlers.
@@ -76,6 +92,29 @@ def find_foreign_origin(headers: Headers) -> str | None:
     return f"{scheme}://{authority}" if is_website else None
 
 
+def find_rebound_origin(headers: Headers, port: int | None) -> str | None:
+    """Returns the origin at which a browser has reached ``port`` under a public hostname.
+
+    Returns None for all other requests.
+    """
+    fields = _decode(headers)
+    # Browsers send this header only to local addresses or over HTTPS, and a page can't add it.
+    # Node's `fetch` always sends it.
+    if b"sec-fetch-mode" in fields:
+        return None
+    # A GET request has no origin, and a page may change its user agent. It can't remove its
+    # Accept-Language header.
+    if b"accept-language" not in fields and not _has_browser_origin(fields):
+        return None
+    _, authority, host = _split(f"//{fields.get(b'host', '')}")
+    is_direct = (authority.partition(":")[2] or "80") == str(port)
+    return f"http://{authority}" if is_direct and _is_public_name(host) else None
+
+
+def _decode(headers: Headers) -> dict[bytes, str]:
+    return {name: value.decode("latin-1").lower() for name, value in headers}
+
+
 def _is_cross_site(fields: dict[bytes, str]) -> bool:
     _, authority, host = _split(f"//{fields.get(b'host', 'localhost')}")
     if (site := fields.get(b"sec-fetch-site")) is not None:
@@ -83,8 +122,11 @@ def _is_cross_site(fields: dict[bytes, str]) -> bool:
         # that someone has published the port.
         return site == "cross-site" and (_is_local(host) or _parse_address(host) is not None)
     # A page can avoid the header by using 0.0.0.0, or a public name for 127.0.0.1.
-    is_browser = fields.get(b"user-agent", "").startswith("mozilla/")
-    return is_browser and b"origin" in fields and _split(fields[b"origin"])[1] != authority
+    return _has_browser_origin(fields) and _split(fields[b"origin"])[1] != authority
+
+
+def _has_browser_origin(fields: dict[bytes, str]) -> bool:
+    return b"origin" in fields and fields.get(b"user-agent", "").startswith("mozilla/")
 
 
 def _split(url: str) -> tuple[str, str, str]:
@@ -100,6 +142,11 @@ def _is_local(host: str) -> bool:
     if (address := _parse_address(host)) is not None:
         return address.is_loopback or address.is_unspecified
     return host.removesuffix(".").rpartition(".")[2] == "localhost"
+
+
+def _is_public_name(host: str) -> bool:
+    name = host.removesuffix(".")
+    return "." in name and not name.endswith(_PRIVATE_DOMAINS) and _parse_address(name) is None
 
 
 def _parse_address(host: str) -> IPv4Address | IPv6Address | None:

@@ -10,7 +10,7 @@ from tests.node.access.sample_keys import FixedClock
 from perdure.node.access.authenticator import Authenticator, compile_access
 from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.ingress import cross_site
-from perdure.node.ingress.cross_site import CrossSiteGuard, find_foreign_origin
+from perdure.node.ingress.cross_site import CrossSiteGuard, find_foreign_origin, find_rebound_origin
 
 SITE = "https://other.example"
 FETCH = {
@@ -18,6 +18,12 @@ FETCH = {
     "user-agent": "Mozilla/5.0",
     "sec-fetch-site": "cross-site",
     "origin": SITE,
+}
+REBOUND = {
+    "host": "other.example:8080",
+    "accept-language": "en",
+    "sec-fetch-site": "",
+    "origin": "http://other.example:8080",
 }
 
 
@@ -57,6 +63,38 @@ def test_foreign_origin(changes, origin):
 
 
 @pytest.mark.parametrize(
+    ("changes", "port", "is_rebound"),
+    [
+        ({}, 8080, True),
+        ({"x-forwarded-for": "10.0.0.7"}, 8080, True),
+        ({"origin": "", "user-agent": "node", "accept-language": "*"}, 8080, True),
+        ({"accept-language": ""}, 8080, True),
+        ({"host": "other.example.:8080"}, 8080, True),
+        ({"host": "localhost.other.example:8080"}, 8080, True),
+        ({"host": "127.0.0.1.other.example:8080"}, 8080, True),
+        ({"host": "other.example"}, 80, True),
+        ({"host": "other.example"}, 8080, False),
+        ({"host": "other.example:18080"}, 8080, False),
+        ({}, None, False),
+        ({"sec-fetch-mode": "cors"}, 8080, False),
+        ({"origin": "", "accept-language": ""}, 8080, False),
+        ({"accept-language": "", "user-agent": "python-httpx/0.28.1"}, 8080, False),
+        ({"host": "laptop:8080"}, 8080, False),
+        ({"host": "shop.test.:8080"}, 8080, False),
+        ({"host": "host.docker.internal:8080"}, 8080, False),
+        ({"host": "127.0.0.1:8080"}, 8080, False),
+        ({"host": "[::ffff:127.0.0.1]:8080"}, 8080, False),
+        ({"host": "["}, 80, False),
+    ],
+)
+def test_rebound_origin(changes, port, is_rebound):
+    headers = REBOUND | changes
+    origin = f"http://{headers['host']}" if is_rebound else None
+    assert find_rebound_origin(headers_with(headers), port) == origin
+
+
+@pytest.mark.parametrize("changes", [{}, REBOUND], ids=["cross-site", "rebound"])
+@pytest.mark.parametrize(
     ("is_new", "cors", "mode", "is_local", "outcome"),
     [
         (True, None, AuthMode.AUTO, True, "refused"),
@@ -69,13 +107,14 @@ def test_foreign_origin(changes, origin):
         (False, False, AuthMode.AUTO, True, ""),
     ],
 )
-def test_policy_and_its_warning(is_new, cors, mode, is_local, outcome, monkeypatch):
+def test_policy_and_its_warning(is_new, cors, mode, is_local, outcome, changes, monkeypatch):
     table = compile_access(Access(refuses_cross_site=is_new))
     gate = Authenticator(Port.INGRESS, mode, lambda: table, FixedClock(), is_local=is_local)
     guard = CrossSiteGuard(gate, cors)
     monkeypatch.setattr(cross_site, "log", log := Mock())
     for _ in range(2):
-        assert (guard.find_refusal(headers_with({})) is not None) == (outcome == "refused")
+        refusal = guard.find_refusal(headers_with(changes), 8080)
+        assert (refusal is not None) == (outcome == "refused")
     events = [call.args[0] for call in log.warning.call_args_list]
     assert events == ([f"ingress.cross_site.{outcome}"] if outcome else [])
 
