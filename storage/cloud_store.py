@@ -39,6 +39,7 @@ _RETRY_PERIOD = timedelta(seconds=30)
 # Objects are converted in chunks of this size, so that a long listing doesn't hold the GIL.
 _LISTING_CHUNK_OBJECTS = 1_000
 
+_VARIABLE_PREFIXES = ("AZURE_", "GCE_", "GOOGLE_", "IDENTITY_", "SERVICE_ACCOUNT")
 _BUSY = (408, 429)
 _NO_BUCKET = ("NoSuchBucket", "ContainerNotFound")
 _ADVICE = {
@@ -191,6 +192,7 @@ class CloudStore:
                 f"snapshots in {self._url} require the obstore package: pip install "
                 "'perdure[cloud]'"
             ) from error
+        _hide_empty_variables()
         make_store: Callable[..., Any] = (
             GCSStore if self._scheme == "gs" else partial(AzureStore, endpoint=_azure_endpoint())
         )
@@ -216,7 +218,19 @@ def _azure_endpoint() -> str:
     service, such as Azure OpenAI. obstore itself reports a missing account name.
     """
     account = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME", "")
-    return os.environ.get("AZURE_STORAGE_ENDPOINT", f"https://{account}.blob.core.windows.net")
+    return os.environ.get("AZURE_STORAGE_ENDPOINT") or f"https://{account}.blob.core.windows.net"
+
+
+def _hide_empty_variables() -> None:
+    """Makes obstore treat empty environment variables as unset.
+
+    Deployment templates often define a variable that has no value, and obstore would use it as a
+    key or an endpoint. obstore can't be given another environment, but it reads the C library's.
+    ``os.environ`` stays as it is, so workers still inherit these variables.
+    """
+    for name, value in os.environ.copy().items():
+        if not value and name.startswith(_VARIABLE_PREFIXES):
+            os.unsetenv(name)
 
 
 def _timeout_ms(upload_bytes: int) -> int:

@@ -10,6 +10,7 @@ Some stores, such as Ceph 16, return ETags in quotes but match them only without
 R2, require the quotes. The first conditional write that succeeds settles which form is sent.
 """
 
+import os
 import threading
 from base64 import b64encode
 from collections.abc import Callable, Generator, Iterator
@@ -408,7 +409,28 @@ class S3Store:
     def _make_session(self) -> Any:
         from boto3.session import Session  # type: ignore[import-untyped]
 
-        return Session(profile_name=self._options.profile, region_name=self._options.region)
+        return Session(
+            botocore_session=_make_botocore_session(),
+            profile_name=self._options.profile,
+            region_name=self._options.region,
+        )
+
+
+def _make_botocore_session() -> Any:
+    """Returns a session whose settings treat empty environment variables as unset.
+
+    Deployment templates often define a variable that has no value. botocore would look for a
+    profile, region or file with an empty name.
+    """
+    from botocore.session import Session
+
+    settings = {}
+    for setting, (option, variables, default, convert) in Session.SESSION_VARIABLES.items():
+        names = [variables] if isinstance(variables, str) else variables or []
+        usable = [name for name in names if os.environ.get(name) != ""]
+        if usable != names:
+            settings[setting] = (option, usable, default, convert)
+    return Session(session_vars=settings)
 
 
 @contextmanager

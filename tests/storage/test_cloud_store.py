@@ -309,7 +309,30 @@ def test_programs_azure_endpoint_gets_no_requests(
     assert responder.paths == ["/storage/bucket/k"]
 
 
-@pytest.mark.parametrize("variables", [{}, {"AZURE_ENDPOINT": "http://127.0.0.1:1/model"}])
+@pytest.mark.parametrize(
+    ("scheme", "name"),
+    [
+        ("az", "AZURE_STORAGE_ACCOUNT_KEY"),
+        ("az", "AZURE_STORAGE_TOKEN"),
+        ("gs", "GOOGLE_APPLICATION_CREDENTIALS"),
+        ("gs", "GOOGLE_SERVICE_ACCOUNT"),
+    ],
+)
+def test_empty_variable_does_not_replace_the_key(
+    responder: Responder, monkeypatch: pytest.MonkeyPatch, scheme: str, name: str
+) -> None:
+    monkeypatch.setenv(name, "")
+    responder.responses = [(200, "")]
+    CloudStore(f"{scheme}://bucket").put("k", b"1")
+    (path,) = responder.paths
+    assert (SECRET in path) == (scheme == "az")
+    assert os.environ[name] == "", "workers still inherit it"
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [{}, {"AZURE_ENDPOINT": "http://127.0.0.1:1/model"}, {"AZURE_STORAGE_ENDPOINT": ""}],
+)
 def test_default_azure_endpoint_is_the_accounts_own(
     monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]
 ) -> None:

@@ -45,6 +45,24 @@ def key_used_by(store: S3Store, s3: ScriptedS3) -> str:
     return s3.requests[-1].access_key
 
 
+@pytest.mark.parametrize("name", ["AWS_PROFILE", "AWS_CA_BUNDLE", "AWS_DEFAULTS_MODE"])
+def test_empty_variable_counts_as_unset(
+    s3: ScriptedS3, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
+) -> None:
+    (tmp_path / "credentials").write_text(KEYS.format("default"))
+    monkeypatch.setenv(name, "")
+    assert key_used_by(s3.open(), s3) == "default"
+
+
+def test_profile_is_used_alongside_an_empty_variable(
+    s3: ScriptedS3, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "credentials").write_text(KEYS.format("named").replace("default", "shop"))
+    monkeypatch.setenv("AWS_DEFAULT_PROFILE", "")
+    monkeypatch.setenv("AWS_PROFILE", "shop")
+    assert key_used_by(s3.open(), s3) == "named"
+
+
 def test_credentials_file_arrives_late(s3: ScriptedS3, tmp_path: Path) -> None:
     store = s3.open()
     with pytest.raises(ObjectStoreRefused, match="Unable to locate credentials"):
