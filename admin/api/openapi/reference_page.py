@@ -142,7 +142,7 @@ def _summary(route: Route[Any]) -> str:
     if route.body is not None:
         items = get_args(route.body)  # the item type, if the body is a list
         fields = msgspec.structs.fields(items[0] if items else route.body)
-        names = ", ".join(f"`{field.name}`" for field in fields)
+        names = ", ".join(f"`{field.encode_name}`" for field in fields)
         parts.append(f"Body: {'a list of ' * bool(items)}{names}.")
     return " ".join(parts).replace("|", "\\|")
 

@@ -123,6 +123,13 @@ def test_page_has_each_route() -> None:
     assert [each.pattern for each in served if f"{each.method} {each.pattern}" not in page] == []
 
 
+def test_page_lists_fields_by_their_json_names() -> None:
+    rows = [row for row in text().splitlines() if "/perdure/schedule" in row and "Body:" in row]
+    bodies = " ".join(row.partition("Body:")[2] for row in rows)
+    assert "`from`" in bodies and "`except`" in bodies
+    assert "`start`" not in bodies and "`omitted`" not in bodies
+
+
 def test_each_route_has_description() -> None:
     served = [(route.method, route.pattern) for route in ROUTES]
     assert len(served) == len(set(served))
