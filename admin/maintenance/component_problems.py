@@ -404,7 +404,7 @@ PARTS = {
     "schedules": Component(
         _schedules,
         "the schedule {} is failing",
-        "`perdure schedules describe NAME` shows its runs and why they failed",
+        "`perdure schedules describe NAME` shows its runs and how to find out why they failed",
         kind="schedule",
         page_advice=compose("open the schedule to see its runs and why they failed"),
     ),

@@ -96,7 +96,12 @@ def describe(context: CliContext, name: str, runs: int) -> None:
             ]
         )
         click.echo()
-        _emit_runs(rows_of(document, "runs"))
+        rows = rows_of(document, "runs")
+        _emit_runs(rows)
+        # A schedule doesn't store a run's error, which would then outlive a purge of the run.
+        failed = (row.get("invocation_id") for row in rows if row.get("status") == "failed")
+        if invocation := next(filter(None, failed), None):
+            print_message(f"To see why a run failed: perdure invocations describe {invocation}")
 
     context.emit(document, show)
 

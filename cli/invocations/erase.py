@@ -57,9 +57,10 @@ _SNAPSHOT_WARNING = (
 def erase(context: CliContext, /, **options: Any) -> None:
     """Permanently erase data by label or object key.
 
-    Matching invocations that are still running are killed. It is safe to run the command again.
-    Exits with code 1 if the erasure is incomplete, or if --compact or --status finds that the data
-    is still present in files.
+    The descendants of matching invocations are erased too, but aren't counted. Matching invocations
+    that are still running are killed. It is safe to run the command again. Exits with code 1 if the
+    erasure is incomplete, or if --compact or --status finds that the data is still present in
+    files.
 
     Each erasure reads every stored invocation, which can take minutes on a large node. To erase
     many objects, repeat --object in one command, up to 1,000 times: they share those reads.
@@ -113,7 +114,9 @@ def _is_worth_waiting(files: Any) -> bool:
 
 
 def _show(report: Any, *, is_dry_run: bool) -> None:
-    facts = [("matches" if is_dry_run else "erased", f"{report['invocations']} invocations")]
+    count = report["invocations"]
+    invocations = f"{count} invocations{', plus any descendants' if count else ''}"
+    facts = [("matches" if is_dry_run else "erased", invocations)]
     for each in report["kept_objects"]:
         scope = f" in scope {each['scope']}" if each["scope"] else ""
         facts.append(("state kept", f"{each['service']}/{each['key']}{scope}"))

@@ -98,6 +98,7 @@ def test_erased_text_leaves_every_file(
 
     erase = ("erase", "--label", f"customer={CUSTOMER}", "--object", f"Keyed/{CUSTOMER}", "--yes")
     matches = perdure(*erase, "--dry-run", "--json").json["invocations"]
+    assert f"{matches} invocations, plus any descendants" in perdure(*erase, "--dry-run").out
     report = perdure(*erase, "--json").json
     assert report["invocations"] == matches >= 655
     assert report["kept_objects"] == [{"service": "Keyed", "key": "shared", "scope": ""}]

@@ -69,6 +69,18 @@ def test_newcomer_sets_a_nightly_job(terminal: Terminal, node: RunningNode) -> N
     assert type_("list", "--json").json == {"schedules": []}
 
 
+@pytest.mark.parametrize("status", ["failed", "succeeded"])
+def test_describe_says_how_to_find_out_why_a_run_failed(
+    terminal: Terminal, admin: FakeAdminServer, status: str
+) -> None:
+    runs = [{"status": "running", "invocation_id": "inv_3"}]
+    runs += [{"status": status, "invocation_id": each} for each in ("inv_2", "inv_1")]
+    admin.documents["GET", "/perdure/schedules/job?runs=20"] = (200, {"runs": runs})
+    done = terminal.type("schedules", "describe", "job", "--admin-url", admin.url)
+    assert done.code == 0
+    assert ("perdure invocations describe inv_2" in done.err) == (status == "failed")
+
+
 @pytest.mark.slow
 def test_file_says_what_there_is(terminal: Terminal, node: RunningNode, tmp_path: Path) -> None:
     file = tmp_path / "schedules.toml"
