@@ -16,7 +16,7 @@ from perdure.cluster.log.consistency_check import SegmentReport, Verifier, restr
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.protocol.log_messages import SealSegment
-from perdure.cluster.protocol.log_types import Member, SegmentParams
+from perdure.cluster.protocol.log_types import Member, NodeId, SegmentParams
 from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
 from perdure.cluster.protocol.table_digests import TablesComparison
@@ -38,6 +38,9 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
     # None while the comparison is running.
     ended_at_ms: int | None = None
     reports: tuple[SegmentReport, ...] = ()
+    # The nodes that didn't respond for their copies of the log. Disks that are permanently lost no
+    # longer count as replicas.
+    unreached: frozenset[NodeId] = frozenset()
     # Why the comparison couldn't be completed.
     failure: str | None = None
     # The result of comparing the tables, which is done only at an operator's request.
@@ -54,9 +57,16 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
 
         This is also true while the comparison is still running, so check ``ended_at_ms`` first.
         """
-        has_wrong_tables = self.tables is not None and bool(self.tables.wrong)
+        has_wrong_tables = self.tables is not None and bool(
+            self.tables.wrong or self.tables.replaced
+        )
         is_completed = self.failure is None and not has_wrong_tables
         return is_completed and all(report.is_sound for report in self.reports)
+
+    @property
+    def not_compared(self) -> frozenset[NodeId]:
+        """The nodes whose copy of the log or of the tables was left out."""
+        return self.unreached.union(self.tables.skipped if self.tables is not None else ())
 
     def count(self, kind: str) -> int:
         """Returns the number of records that have the given kind of problem.
@@ -109,7 +119,8 @@ class LogMaintenance:
     """Checks that the replicas of a log agree, and seals log segments at an operator's request.
 
     ``transport`` and ``compare_tables`` are None on a single node. ``durable_lsn`` returns the
-    highest LSN that all of a partition's replicas have flushed to their tables.
+    highest LSN that all of a partition's replicas have flushed to their tables. ``is_lost`` returns
+    whether a disk is permanently lost.
     """
 
     def __init__(
@@ -119,12 +130,14 @@ class LogMaintenance:
         clock: Clock,
         compare_tables: CompareTables | None = None,
         durable_lsn: Callable[[int], int] = lambda _partition: 0,
+        is_lost: Callable[[Member], bool] = lambda _member: False,
     ) -> None:
         self._server = server
         self._transport = transport
         self._clock = clock
         self._compare_tables = compare_tables
         self._durable_lsn = durable_lsn
+        self._is_lost = is_lost
         self._lacking_since: dict[int, int] = {}  # by partition, in milliseconds
         self._verifier = Verifier(server, transport)
         self._background_verifier = Verifier(server, transport, is_throttled=True)
@@ -269,6 +282,9 @@ class LogMaintenance:
                     verification = replace(verification, reports=remaining)
             except PerdureError as failure:
                 verification = replace(verification, failure=str(failure))
+            absent = (member for report in verification.reports for member in report.absent)
+            unreached = frozenset(member.node for member in absent if not self._is_lost(member))
+            verification = replace(verification, unreached=unreached)
             if self._compare_tables is not None:
                 try:
                     verification = replace(
@@ -293,13 +309,14 @@ class LogMaintenance:
         if verification.is_passing:
             log.info("log.lacking", partition=partition, missing=verification.count("missing"))
             return
+        tables = verification.tables
         log.error(
             "log.unsound",
             partition=partition,
             missing=verification.count("missing"),
             under_replicated=verification.count("under_replicated"),
             diverging=verification.count("diverging"),
-            wrong_tables=list(verification.tables.wrong) if verification.tables is not None else [],
+            wrong_tables=sorted({*tables.wrong, *tables.replaced}) if tables is not None else [],
             failure=verification.failure,
         )
 

@@ -23,9 +23,10 @@ from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.log_maintenance import CompareTables, LogMaintenance
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.admin.maintenance.node_components import NodeComponents
-from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.log_types import Member, NodeId
 from perdure.cluster.protocol.membership import Addresses
 from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.task_set import TaskSet
 from perdure.node.access.register import expiring_keys
 from perdure.node.partition.leader_directory import LeaderDirectory
@@ -55,7 +56,12 @@ class MaintenanceService:
         self._certificates = CertificateReader(config, clock)
         self._tasks = TaskSet()
         self.logs = LogMaintenance(
-            runtime.log_server, transport, clock, _table_check(runtime), self._durable_lsn
+            runtime.log_server,
+            transport,
+            clock,
+            _table_check(runtime),
+            self._durable_lsn,
+            partial(_is_lost, runtime),
         )
         self.metadata = MetadataInspector(node.metadata, runtime.identity.fingerprint.hex())
         backend = "local"
@@ -155,6 +161,11 @@ class MaintenanceService:
         """Cancels the background tasks."""
         await self._tasks.aclose()
         await self.logs.aclose()
+
+
+def _is_lost(runtime: Runtime, member: Member) -> bool:
+    cluster = as_cluster(runtime)
+    return cluster is not None and is_permanently_lost(cluster.plane.membership.nodes, member)
 
 
 def _table_check(runtime: Runtime) -> CompareTables | None:

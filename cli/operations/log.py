@@ -64,8 +64,8 @@ def verify(context: CliContext, partitions: tuple[int, ...]) -> None:
     compare digests. Logs are never modified, but a node whose tables differ replaces them with a
     copy from another node.
 
-    Exits with code 1 if replicas differ, or if records are missing or under-replicated and the next
-    trim won't resolve that.
+    Exits with code 0 only if every replica was compared and none was damaged or different. Missing
+    or under-replicated records also cause exit code 1, unless the next trim will resolve that.
     """
     if not partitions:
         rows = rows_of(context.client.get("/perdure/logs"), "logs")
@@ -76,7 +76,7 @@ def verify(context: CliContext, partitions: tuple[int, ...]) -> None:
         print_message(f"Verifying partition {partition} ({position} of {len(partitions)})…")
         results.append(_verify(context, partition))
     context.emit({"verifications": results}, lambda: _show_verifications(results))
-    if not all(row.get("is_sound") or row.get("is_passing") for row in results):
+    if not all(map(_has_passed, results)):
         raise click.exceptions.Exit(1)
 
 
@@ -225,7 +225,25 @@ def _verify(context: CliContext, partition: int) -> Document:
     while document.get("is_under_way"):
         threading.Event().wait(_POLL_SECONDS)
         document = context.client.get(path)
+    if "not_compared" not in document:
+        document = {**document, "not_compared": _find_not_compared(context, partition, document)}
     return document
+
+
+def _find_not_compared(context: CliContext, partition: int, document: Document) -> list[str]:
+    """Returns the nodes that were left out, which releases before 0.13.0 don't list."""
+    segments = rows_of(document, "segments")
+    nodes = {node for row in segments for node in cast(list[str], row["absent"])}
+    if tables := cast(dict[str, list[str]], document.get("tables")):
+        replicas = rows_of(context.client.get(f"/perdure/partitions/{partition}"), "replicas")
+        current = {str(row["node"]) for row in replicas if not row.get("is_coming")}
+        nodes |= current - {*tables["right"], *tables["wrong"]}
+    return sorted(nodes)
+
+
+def _has_passed(document: Document) -> bool:
+    is_complete = not document["not_compared"] and not document.get("tables_failure")
+    return is_complete and bool(document.get("is_sound") or document.get("is_passing"))
 
 
 def _show_verifications(found: list[Document]) -> None:
@@ -259,7 +277,19 @@ def _show_verifications(found: list[Document]) -> None:
                 f"partition {document.get('partition')}: the tables were not compared: "
                 f"{document['tables_failure']}"
             )
+        if document["not_compared"]:
+            print_message(
+                f"partition {document.get('partition')}: the replicas on "
+                f"{_names(document['not_compared'])} were not compared: check `perdure cluster "
+                "status` for nodes that are down or damaged, then verify again"
+            )
         tables = cast(Document, document.get("tables") or {})
+        if tables.get("replaced"):
+            print_message(
+                f"partition {document.get('partition')}: the tables on "
+                f"{_names(tables['replaced'])} were damaged or wrong, and are being replaced with "
+                "a copy: look for the cause in the logs there, then verify again"
+            )
         if tables.get("wrong"):
             print_message(
                 f"partition {document.get('partition')}: as of record {tables.get('lsn')}, "

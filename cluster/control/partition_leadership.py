@@ -66,6 +66,7 @@ class ReplicaPositions(msgspec.Struct, frozen=True):
     digest_lsn: int = 0
     digest: int = 0
     applied_epoch: int = 0
+    tables_generation: int = 0
 
 
 class Replica(Protocol):
@@ -393,6 +394,7 @@ def _news(report: ReplicaReport) -> tuple[int, ...]:
 def _report_of(slot: _Slot) -> ReplicaReport:
     positions = slot.replica.positions()
     report = slot.core.report(positions.applied_lsn, positions.durable_lsn)
+    report = replace(report, tables_generation=positions.tables_generation)
     if slot.core.meta.witnesses:
         report = replace(report, applied_epoch=positions.applied_epoch)
     if not positions.digest_lsn:

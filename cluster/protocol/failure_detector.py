@@ -90,6 +90,9 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     digest: int = 0
     # The epoch of the last applied record. It is 0 unless the partition's register has witnesses.
     applied_epoch: int = 0
+    # Starts at 1 in each process, and increases whenever the replica gives up its tables. It is 0
+    # if the release doesn't report it.
+    tables_generation: int = 0
 
 
 class BackupSettings(msgspec.Struct, frozen=True, array_like=True):

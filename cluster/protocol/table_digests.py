@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.cluster.protocol.failure_detector import FailureDetector, ReplicaReport, Role
 from perdure.cluster.protocol.log_types import NodeId
@@ -21,6 +22,52 @@ class TablesComparison(msgspec.Struct, frozen=True):
     lsn: int
     right: tuple[NodeId, ...]
     wrong: tuple[NodeId, ...]
+    # The remaining fields are set only for a comparison that an operator requested.
+    # The replicas that gave up their tables during the comparison, usually because of damage.
+    replaced: tuple[NodeId, ...] = ()
+    # The other replicas whose original tables aren't known to have been compared.
+    skipped: tuple[NodeId, ...] = ()
+
+
+class ReplicaWatch:
+    """Tracks which replicas keep the same tables from the start of a comparison to its end.
+
+    A replica that finds damage while computing its digest replaces its tables, or crashes. Its next
+    digest then matches the others, so equal digests alone don't prove that the tables were intact.
+    """
+
+    def __init__(self, detector: FailureDetector, partition: int, meta: PartitionMeta) -> None:
+        self._detector = detector
+        self._partition = partition
+        self._original = {
+            node: (detector.writer(node), report.tables_generation)
+            for node, report in live_replicas(detector, partition, meta).items()
+        }
+
+    def observe(self, meta: PartitionMeta, *, is_overdue: bool) -> None:
+        """Looks for signs that a replica of a release before 0.13.0 has given up its tables.
+
+        Those releases report no generation. Such a replica is absent until it has new tables, and
+        has no digest until it applies another ``CompareTables`` record. ``is_overdue`` means that
+        the digests should have arrived by now.
+        """
+        live = live_replicas(self._detector, self._partition, meta)
+        for node, (_, generation) in list(self._original.items()):
+            if not generation and (node not in live or (is_overdue and not live[node].digest_lsn)):
+                del self._original[node]
+
+    def complete(self, comparison: TablesComparison, meta: PartitionMeta) -> TablesComparison:
+        """Returns ``comparison`` with the replicas that were replaced or skipped."""
+        replaced, skipped = [], []
+        for node in sorted(meta.replicas.current):
+            writer, generation = self._original.get(node, (None, 0))
+            # There is no report if the node has restarted.
+            report = self._detector.replica_report(writer, self._partition) if writer else None
+            if report is not None and 0 < generation < report.tables_generation:
+                replaced.append(node)
+            elif report is None or node not in (*comparison.right, *comparison.wrong):
+                skipped.append(node)
+        return replace(comparison, replaced=tuple(replaced), skipped=tuple(skipped))
 
 
 def compare_replicas(

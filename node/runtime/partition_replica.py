@@ -135,6 +135,7 @@ class PartitionReplica:
         self.takeover_wait: Wait | None = None  # what blocks the current takeover
         self._has_unfinished_claim = False  # the register may be newer than this node knows
         self.digest = (0, 0)  # the LSN and table digest from the last comparison
+        self._tables_generation = 1
         self._repair: asyncio.Task[None] | None = None
         parts.processor.leader = parts.leader
 
@@ -253,7 +254,12 @@ class PartitionReplica:
         store = self._processor.store
         stalled_ms = self._log.stalled_ms() if self._log is not None else 0
         return ReplicaPositions(
-            store.applied_lsn, store.durable_lsn, stalled_ms, *self.digest, store.applied_epoch
+            store.applied_lsn,
+            store.durable_lsn,
+            stalled_ms,
+            *self.digest,
+            store.applied_epoch,
+            self._tables_generation,
         )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
@@ -263,13 +269,13 @@ class PartitionReplica:
         nodes to copy from. Must not be called on the leader.
         """
         self._stop_following()
-        self.digest = (0, 0)
+        self._give_up_tables()
         self._download.require_copy(sources, lsn)
         self._notify(self._ports.observer().on_gap)
 
     async def discard_tables(self) -> None:
         """Deletes the partition's local tables. This node must no longer be one of its replicas."""
-        self.digest = (0, 0)
+        self._give_up_tables()
         await self._download.discard()
 
     def trim(self, below_lsn: int) -> None:
@@ -292,6 +298,11 @@ class PartitionReplica:
         self._stop_following()
         self._leader.step_down()
         self._log = None
+
+    def _give_up_tables(self) -> None:
+        """Records that the tables will be replaced, so that a running verification finds out."""
+        self.digest = (0, 0)
+        self._tables_generation += 1
 
     # --- Following ------------------------------------------------------------------------------
 
@@ -320,7 +331,7 @@ class PartitionReplica:
             self._notify(self._ports.observer().on_gap)
         except HistoryForsaken as failure:
             log.error("partition.tables.forsaken", partition=self._partition, reason=failure)
-            self.digest = (0, 0)
+            self._give_up_tables()
             self._download.require_copy((), ports.first_lsn(self._partition) - 1)
             self._notify(ports.observer().on_gap)
         except LogDamaged as failure:
@@ -439,7 +450,7 @@ class PartitionReplica:
         self._processor.halt_for_repair(damage)
         observer.on_broken(self._partition, str(damage))
         self._stop_following()
-        self.digest = (0, 0)
+        self._give_up_tables()
         try:
             await self._download.start_over(empty_file)
         except Exception as failure:  # bulkhead: as in ``_follow``

@@ -15,7 +15,12 @@ from perdure.cluster.control.control_plane import ControlPlane
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.node_names import names_of
-from perdure.cluster.protocol.table_digests import TablesComparison, compare_replicas, live_replicas
+from perdure.cluster.protocol.table_digests import (
+    ReplicaWatch,
+    TablesComparison,
+    compare_replicas,
+    live_replicas,
+)
 from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import first_partition_key
@@ -229,6 +234,7 @@ async def compare_now(
     meta = plane.membership.partitions[partition]
     reports = live_replicas(plane.detector, partition, meta).values()
     before = max((report.digest_lsn for report in reports), default=0)
+    watch = ReplicaWatch(plane.detector, partition, meta)
     loop, patience_s = asyncio.get_running_loop(), TABLES_COMPARISON_MS_MIN / 1000
     try:
         async with asyncio.timeout(TABLES_COMPARISON_MS_MAX / 1000):
@@ -237,10 +243,12 @@ async def compare_now(
                 repeated_at, patience_s = loop.time() + patience_s, 2 * patience_s
                 while loop.time() < repeated_at:
                     meta = plane.membership.partitions[partition]
+                    watch.observe(meta, is_overdue=False)
                     comparison = compare_replicas(plane.detector, partition, meta)
                     if comparison is not None and comparison.lsn > before:
-                        return comparison
+                        return watch.complete(comparison, meta)
                     await asyncio.sleep(VERIFY_POLL_MS / 1000)
+                watch.observe(meta, is_overdue=True)
     except TimeoutError:
         raise PartitionUnavailable(
             f"not all replicas reported a digest of their tables within "

@@ -1,6 +1,10 @@
 """Replicas with other tables than the rest are found by their digests, and copy the right ones."""
 
+import asyncio
+
 import pytest
+from msgspec.structs import replace
+from tests.simulation.harness.cluster.cluster_machine import ClusterLife
 from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
 from tests.simulation.harness.environment.loop import SimLoop, run
 
@@ -62,11 +66,83 @@ def test_comparison_is_repeated_for_a_replica_that_has_missed_it() -> None:
         found = await _compare(cluster)
         assert missing.on_comparison is compute
         assert (found.right, found.wrong) == ((1, 2, 3), ())
+        assert (found.replaced, found.skipped) == ((), ())
         assert loop.time() < 60
         for life in cluster.lives():
             await life.machine.end("kill")
 
     run(5, main)
+
+
+@pytest.mark.parametrize(
+    ("event", "is_older", "outcome"),
+    [
+        ("nothing", False, None),
+        ("damage", False, "replaced"),
+        ("restart", False, "skipped"),
+        ("stop", False, "skipped"),
+        ("nothing", True, None),
+        ("damage", True, "skipped"),
+    ],
+)
+def test_comparison_reports_a_replica_that_lost_its_tables(
+    event: str, is_older: bool, outcome: str | None
+) -> None:
+    async def main(loop: SimLoop) -> None:
+        cluster = SimulatedCluster(loop, 4)
+        cluster.is_flaky = False
+        await cluster.start()
+        await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
+        await _compare(cluster)
+        victim = next(
+            life
+            for life in cluster.lives()[1:]
+            if PARTITION not in dict(life.host.plane.leaderships.led())
+        )
+        node = victim.host.identity.node_id
+        if is_older:
+            await _omit_generation(cluster, victim)
+        first_lsn = loop.create_future()
+
+        def interrupt(lsn: int, snapshot: Snapshot) -> None:
+            if not first_lsn.done():
+                first_lsn.set_result(lsn)
+                snapshot.close()
+            elif is_older and lsn <= first_lsn.result():
+                snapshot.close()  # Tables that are copied from another node are past this record.
+            else:
+                compute(lsn, snapshot)
+
+        processor = victim.host.partitions[PARTITION].processor
+        compute = processor.on_comparison
+        processor.on_comparison = interrupt
+        comparison = asyncio.create_task(_compare(cluster))
+        await first_lsn
+        if event == "damage":
+            victim.damage_tables(PARTITION)
+        elif event != "nothing":
+            await victim.machine.end("kill")
+            if event == "restart":
+                await victim.machine.start()
+        found = await comparison
+        assert found.wrong == ()
+        assert found.replaced == ((node,) if outcome == "replaced" else ())
+        assert found.skipped == ((node,) if outcome == "skipped" else ())
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+async def _omit_generation(cluster: SimulatedCluster, life: ClusterLife) -> None:
+    """Makes a replica report what release 0.12.0 does."""
+    replica = life.host.table_comparer._replicas[PARTITION]
+    positions = replica.positions
+    replica.positions = lambda: replace(positions(), tables_generation=0)
+    detector, writer = cluster.lives()[0].host.plane.detector, life.host.plane.detector.me
+    await cluster.until(
+        lambda: not detector.replica_report(writer, PARTITION).tables_generation, "it has reported"
+    )
 
 
 def _is_whole(cluster: SimulatedCluster) -> bool:

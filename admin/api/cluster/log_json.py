@@ -95,18 +95,22 @@ class TablesDifference(msgspec.Struct):
     """A mismatch between the copies of a partition's tables, as of the record at `lsn`.
 
     `right` lists the nodes with the authoritative copy, and `wrong` lists the nodes whose copies
-    differ from it.
+    differ from it. `replaced` lists the nodes that had to replace their copies during the
+    comparison, usually because they found damage.
     """
 
     lsn: Count
     right: list[str]
     wrong: list[str]
+    replaced: Given[list[str]] = UNSET
 
 
 class LogVerification(msgspec.Struct, kw_only=True):
     """The progress and results of verifying a log's replicas and the tables built from it.
 
     If the copies of the tables could not be compared, `tables_failure` is the reason.
+    `not_compared` lists the nodes whose copy of the log or tables was left out, for example because
+    the node was down. `is_sound` covers only the copies that were compared.
 
     `is_passing` is true if the verification found only a temporary problem: records are missing,
     but all tables have already applied them. The next trim of the log resolves this.
@@ -122,6 +126,7 @@ class LogVerification(msgspec.Struct, kw_only=True):
     tables: Given[TablesDifference] = UNSET
     tables_failure: Given[str] = UNSET
     is_passing: bool = False
+    not_compared: Given[list[str]] = UNSET
 
 
 class LogSeal(msgspec.Struct, kw_only=True):
@@ -220,11 +225,13 @@ def verification_json(verification: Verification, status: ClusterStatus) -> LogV
             tables.lsn,
             [status.name_of(node) for node in tables.right],
             [status.name_of(node) for node in tables.wrong],
+            [status.name_of(node) for node in tables.replaced],
         )
         if tables is not None
         else UNSET,
         tables_failure=given(verification.tables_failure),
         is_passing=verification.is_passing,
+        not_compared=list(status.names_of(verification.not_compared)),
     )
 
 

@@ -55,6 +55,21 @@ def test_log_is_compared_at_intervals_when_all_replicas_answer() -> None:
     simulate(body)
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_absent_replica_is_reported_unless_its_disk_is_lost(is_lost: bool) -> None:
+    async def body(world: SimulatedNodes) -> None:
+        one = await _written(world)
+        clock = SimClock(world.loop)
+        maintenance = LogMaintenance(one.server, one.fabric, clock, is_lost=lambda _: is_lost)
+        await world.nodes[2].kill()
+        maintenance.verify(0, await _meta(world), lambda: _meta(world))
+        await world.until(maintenance.verifications)
+        (found,) = maintenance.verifications()
+        assert found.not_compared == (set() if is_lost else {3})
+
+    simulate(body)
+
+
 def test_only_led_partitions_are_compared() -> None:
     async def body(world: SimulatedNodes) -> None:
         one = await _written(world)

@@ -109,19 +109,48 @@ def test_verify_names_a_partition_before_checking_it(
     assert "partition 8" not in done.err
 
 
-def test_verify_shows_tables_that_differ(terminal: Terminal, admin: FakeAdminServer) -> None:
+def test_verify_needs_every_replica_to_be_intact(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
     path = "/perdure/logs/0/verify"
     found = Verification(partition=0, began_at_ms=1_000, ended_at_ms=2_000)
     wrong = replace(found, tables=TablesComparison(812, (ONE, TWO), (THREE,)))
     older = replace(found, tables_failure="node-3 has an older release")
+    equal = TablesComparison(812, (ONE, TWO, THREE), ())
+    replaced = replace(found, tables=replace(equal, replaced=(THREE,)))
+    skipped = replace(found, tables=replace(equal, skipped=(THREE,)))
+    unreached = replace(found, tables=equal, unreached=frozenset({TWO}))
     address = ("--admin-url", admin.url)
     for result, code, words in (
         (wrong, exit_codes.FAILED, "as of record 812, the tables on node-3 differ from"),
-        (older, 0, "the tables were not compared: node-3 has an older release"),
+        (older, exit_codes.FAILED, "the tables were not compared: node-3 has an older release"),
+        (replaced, exit_codes.FAILED, "the tables on node-3 were damaged"),
+        (skipped, exit_codes.FAILED, "the replicas on node-3 were not compared"),
+        (unreached, exit_codes.FAILED, "the replicas on node-2 were not compared"),
+        (replace(found, tables=equal), 0, ""),
+        (found, 0, ""),  # a single node
     ):
         admin.documents["POST", path] = (202, to_document(verification_json(result, SEEN)))
         done = terminal.type("log", "verify", "0", *address)
         assert (done.code, words in " ".join(done.err.split())) == (code, True)
+
+
+@pytest.mark.parametrize(
+    ("right", "absent", "left_out"),
+    [(["a", "b"], [], []), (["a"], [], ["b"]), (["a", "b"], ["c"], ["c"])],
+)
+def test_verify_finds_what_an_older_node_left_out(
+    terminal: Terminal, admin: FakeAdminServer, right, absent, left_out
+) -> None:
+    found = {**verification(), "tables": {"lsn": 812, "right": right, "wrong": []}}
+    del found["not_compared"]
+    found["segments"][0]["absent"] = absent
+    replicas = [{"node": name, "is_coming": name == "d"} for name in "abd"]
+    admin.documents["POST", "/perdure/logs/0/verify"] = (202, found)
+    admin.documents["GET", "/perdure/partitions/0"] = (200, {"replicas": replicas})
+    done = terminal.type("log", "verify", "0", "--json", "--admin-url", admin.url)
+    assert done.json["verifications"][0]["not_compared"] == left_out
+    assert done.code == (exit_codes.FAILED if left_out else 0)
 
 
 def test_verify_passes_if_only_the_next_trim_is_missing(

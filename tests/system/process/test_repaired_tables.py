@@ -37,7 +37,8 @@ async def _find_leader(node: ClusterNode) -> str | None:
 
 async def _compare_tables(node: ClusterNode) -> bool:
     """Returns False if the node declines, as it does until it has heard from all of its peers."""
-    _, document, _ = await run_on(node, "log verify")
+    code, document, _ = await run_on(node, "log verify")
+    assert code == 1, document
     return "tables" in document["verifications"][0]
 
 

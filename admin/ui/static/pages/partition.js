@@ -83,12 +83,24 @@ function Comparison({ partition }) {
   const data = useData(isAsked ? target : null, { every: 2000 });
   const found = data.value;
   const isRunning = found?.is_under_way;
+  const caveat = found && verificationCaveat(found);
   const count = (/** @type {string} */ name) => found.segments.flatMap((/** @type {any} */ each) => each[name])
     .reduce((/** @type {number} */ sum, /** @type {any} */ range) => sum + range.upper_lsn - range.lower_lsn, 0);
   return html`<div class="actions">
     <${Act} title=${isRunning ? "Verifying …" : "Verify replicas"} target=${target} onDone=${() => (isAsked ? data.reload() : ask(true))} />
-    ${found && !isRunning && html`<span class=${found.is_sound || found.is_passing ? "muted" : "bad"} role="status">${found.failure ??
-      (found.is_sound ? "All replicas match" : `${counted(count("diverging"), "record")} differ, ${grouped(count("missing"))} are missing, ${grouped(count("under_replicated"))} are under-replicated`)},
+    ${found && !isRunning && html`<span class=${(found.is_sound || found.is_passing) && !caveat ? "muted" : "bad"} role="status">${found.failure ??
+      (found.segments.every((/** @type {any} */ each) => each.is_sound) ? caveat ?? "All replicas match" : `${counted(count("diverging"), "record")} differ, ${grouped(count("missing"))} are missing, ${grouped(count("under_replicated"))} are under-replicated`)},
       <${Ago} at=${found.ended_at} />.</span>`}
   </div>`;
+}
+
+/**
+ * Returns why matching log records don't show that all replicas are intact, or null if they do.
+ * @param {any} found A finished verification.
+ */
+function verificationCaveat({ tables, tables_failure: failure, not_compared: skipped }) {
+  const damaged = [...new Set([...tables?.wrong ?? [], ...tables?.replaced ?? []])];
+  if (damaged.length) return `The tables on ${damaged.join(", ")} were damaged or wrong`;
+  if (skipped?.length) return `The replicas on ${skipped.join(", ")} were not compared`;
+  return failure ? `The tables were not compared: ${failure}` : null;
 }
