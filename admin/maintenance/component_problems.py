@@ -433,8 +433,8 @@ PARTS = {
     "reloads": Component(
         _reloads,
         "the last reload on {} failed",
-        "fix or restore the program's files, and run `perdure reload`. Until then, a worker that "
-        "exits is restarted from the files that failed",
+        "fix or restore the program's files, and run `perdure reload`. If they were updated in "
+        "place, a worker that exits is restarted from the files that failed",
     ),
     "abandoned steps": Component(
         _abandoned_steps,
