@@ -528,7 +528,7 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
     is_mistake = retry is not None and retry.is_mistake(find_fault(error))
     # As in any step, an error that the policy doesn't list pauses even the last attempt.
     is_last = has_returned or (attempt.is_last_attempt and not is_mistake)
-    terminal = None if is_last else find_result(error, (), is_replayed=False)
+    terminal = find_result(error, (), is_replayed=False)
     if not is_last and terminal is None:
         if isinstance(error, RetryLater | PauseForPeople):
             raise error
@@ -538,8 +538,11 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
     recorded = to_task_error(error)
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     result.errors.append(recorded)
-    return terminal or TaskFailed(
+    if terminal is not None and not is_last:
+        return terminal
+    return TaskFailed(
         storable(f"{type(error).__name__}: {text_of(error)}"),
+        code=None if terminal is None else terminal.code,  # A rejection counts as one.
         exception=recorded.exception_class_path,
         traceback=recorded.traceback,
         started_at=result.started_at,

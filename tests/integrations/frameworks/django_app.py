@@ -90,6 +90,13 @@ def end(how: str) -> Any:
     return ending
 
 
+@task(takes_context=True)
+def end_on_last_attempt(context: Any, how: str) -> Any:
+    if context.attempt == 1:
+        raise OSError("the first attempt fails")
+    return end.func(how)
+
+
 @task
 async def end_async(how: str) -> Any:
     return end.func(how)

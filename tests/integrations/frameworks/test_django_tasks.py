@@ -25,7 +25,7 @@ from tests.support.step_timeouts import start_timeouts_when
 
 from perdure import Client, SyncClient, TerminalError
 from perdure.core.ids import parse_invocation_id
-from perdure.django import as_call
+from perdure.django import TaskFailed, as_call
 from perdure.django.execution import urgency_of
 from perdure.django.handlers import app
 from perdure.django.lookup import find_task
@@ -186,6 +186,17 @@ def test_bad_options_fail_before_the_commit() -> None:
         tasks.add.using(run_after=datetime.max.replace(tzinfo=UTC)).enqueue(1)
     with pytest.raises(InvalidTask, match="tries"):
         type(tasks.add)(func=tasks.add.func, tries=0)
+
+
+@pytest.mark.parametrize(("how", "code"), [("terminal", 404), ("group", 500)])
+def test_last_attempt_keeps_the_code_of_a_terminal_error(how: str, code: int) -> None:
+    result = finish(tasks.end_on_last_attempt.enqueue(how))
+    assert [each.exception_class for each in result.errors] == [OSError, type(tasks.ENDINGS[how])]
+    with SyncClient(task_backends["default"].options["url"]) as client:
+        run = client.invocation(as_call(tasks.add)[0], result.id)
+        with pytest.raises(TaskFailed) as failure:
+            run.result()
+    assert failure.value.code == code
 
 
 @pytest.mark.parametrize("name", ["end", "end_async"])
