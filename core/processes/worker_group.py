@@ -159,7 +159,10 @@ class WorkerGroup:
 
     def _find_deployed(self) -> Release | None:
         """Returns the release for restarts, or None if they have to follow the links."""
-        return None if self._deployed is None or self._deployed.is_deleted else self._deployed
+        if self._deployed is not None and self._deployed.is_deleted:
+            self._deployed = None
+            log.warning("handlers.release.deleted")
+        return self._deployed
 
     def _spawn(self, name: str, variables: Mapping[str, str], release: Release) -> WorkerProcess:
         worker = WorkerProcess(name, self._outputs)

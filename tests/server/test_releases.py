@@ -181,6 +181,7 @@ def test_restart_follows_the_link_if_the_release_was_deleted(tmp_path: Path, lay
         shutil.rmtree(tmp_path / "one")
         host.crash()
         assert host.releases() == {"two"}
+        assert "handlers.release.deleted" in host.node.log_tail(500)
         host.switch("three")
         host.crash()
         assert host.releases() == {"two"}
