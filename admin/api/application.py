@@ -94,11 +94,13 @@ from perdure.admin.api.invocations import (
 from perdure.admin.api.invocations.detail import JOINED, follow_joined
 from perdure.admin.api.objects import objects, promises, state, state_scan
 from perdure.admin.api.openapi.admin_document import api_document
-from perdure.admin.api.operations import actions, batches, jobs, retries, retry_batches, retry_order
-from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS, FROM_ENTRY, FROM_STEP
+from perdure.admin.api.operations import actions, batches, jobs, retry_batches
+from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS
 from perdure.admin.api.progress import invocations as invocation_progress
 from perdure.admin.api.progress import slot_holders
-from perdure.admin.api.rerun_safety import (
+from perdure.admin.api.reruns import rerun_routes, retries, retry_order
+from perdure.admin.api.reruns.rerun_routes import FROM_ENTRY, FROM_STEP
+from perdure.admin.api.reruns.safety import (
     descendants,
     repeated_calls,
     started_steps,
@@ -168,6 +170,8 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *state.ROUTES,
     *state_scan.ROUTES,
     *actions.ROUTES,
+    *rerun_routes.ROUTES,
+    *actions.DEPRECATED_ROUTES,
     *batches.ROUTES,
     *retry_batches.ROUTES,
     *repeated_calls.ROUTES,

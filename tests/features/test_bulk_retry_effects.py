@@ -421,7 +421,7 @@ def test_journal_is_not_read_again_for_each_failed_compensation(durable, monkeyp
         reads.append(len(journal))
         return children.callees(journal)
 
-    monkeypatch.setattr("perdure.admin.api.rerun_safety.compensations.callees", callees)
+    monkeypatch.setattr("perdure.admin.api.reruns.safety.compensations.callees", callees)
     assert retry(durable, dry_run=True).done == 11
     assert reads.count(max(reads)) <= 3
 

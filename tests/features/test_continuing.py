@@ -22,8 +22,8 @@ from perdure import (
     step,
     sync,
 )
-from perdure.admin.api.operations import retries
-from perdure.admin.api.operations.retry_messages import RetryOptions
+from perdure.admin.api.reruns import retries
+from perdure.admin.api.reruns.retry_messages import RetryOptions
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 shop = Service("ContinuedShop", elsewhere=True)

@@ -12,7 +12,7 @@ import msgspec
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.invocation_json import Invocation
-from perdure.admin.api.rerun_safety.repeated_calls import (
+from perdure.admin.api.reruns.safety.repeated_calls import (
     NEVER,
     Repetition,
     calls_of,

@@ -14,17 +14,10 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
+from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, choose
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.operations.actions import (
-    KEEP,
-    LATEST,
-    VERBS,
-    act,
-    choose,
-    restart,
-    resume,
-    start,
-)
+from perdure.admin.api.operations.actions import VERBS, act, resume, start
+from perdure.admin.api.reruns.starting import restart
 from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,

@@ -31,6 +31,7 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.routes import Routing, Success
 from perdure.admin.api.http.scatter import query_other_nodes
+from perdure.admin.api.invocations.deployment_choice import LATEST, choose
 from perdure.admin.api.invocations.filters import (
     CREATED_BEFORE,
     FILTERS,
@@ -49,17 +50,16 @@ from perdure.admin.api.invocations.listing import (
     list_invocations,
     read_by_id,
 )
-from perdure.admin.api.operations.actions import LATEST, choose
 from perdure.admin.api.operations.batches import (
     acting_viewer,
     apply_verb,
     send_signal,
     warn_about_deployment,
 )
-from perdure.admin.api.operations.bulk_retry import BulkRetry, check_supported
-from perdure.admin.api.operations.retry_decision import Includable
-from perdure.admin.api.operations.retry_jobs import RetryJob
 from perdure.admin.api.operations.unstarted_promises import purge_selected
+from perdure.admin.api.reruns.bulk_retry import BulkRetry, check_supported
+from perdure.admin.api.reruns.retry_decision import Includable
+from perdure.admin.api.reruns.retry_jobs import RetryJob
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound

@@ -19,6 +19,7 @@ from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Route, Router
 from perdure.admin.api.invocations.listing import list_invocations
 from perdure.admin.api.operations import actions, batches
+from perdure.admin.api.reruns import rerun_routes
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NotFound, PartitionUnavailable, Unprocessable
@@ -185,7 +186,7 @@ def test_batch_is_split_by_leader(
         context = SimpleNamespace(
             gateway=SimpleNamespace(partition_count=COUNT), forwarder=sender.forwarder
         )
-        router = Router((*actions.ROUTES, *batches.ROUTES))
+        router = Router((*actions.ROUTES, *rerun_routes.ROUTES, *batches.ROUTES))
         target = "/internal/invocations_batch_operations/restart-as-new"
         match = router.match("POST", target)
         body = {"invocation_ids": [*ids, without_leader], "deployment": "keep"}

@@ -1,6 +1,6 @@
 """The journal entry from which an invocation is rerun."""
 
-from perdure.admin.api.rerun_safety.rerun_points import After, find_cut, undone_entries
+from perdure.admin.api.reruns.safety.rerun_points import After, find_cut, undone_entries
 from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T

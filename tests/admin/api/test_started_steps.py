@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from tests.admin.api.remote_partitions import node, row
 
-from perdure.admin.api.rerun_safety.descendants import survey
+from perdure.admin.api.reruns.safety.descendants import survey
 from perdure.core.errors import NotFound, PartitionUnavailable
 
 IDS = [row(partition, 1)["id"] for partition in range(3)]

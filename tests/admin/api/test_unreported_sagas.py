@@ -6,8 +6,8 @@ import pytest
 from tests.admin.api.remote_partitions import node
 from tests.node.registry.builders import make_service
 
-from perdure.admin.api.rerun_safety.descendants import Survey
-from perdure.admin.api.rerun_safety.unreported_sagas import may_hide_saga, read_saga_handlers
+from perdure.admin.api.reruns.safety.descendants import Survey
+from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga, read_saga_handlers
 from perdure.core.errors import PartitionUnavailable
 from perdure.engine.tables.saga_handlers import handler_digest
 from perdure.node.registry.catalogue import Catalogue, Defaults

@@ -18,6 +18,7 @@ from perdure import App, Client, Handler
 from perdure.admin.api.http.job_registry import Verb
 from perdure.admin.api.invocations import inspection
 from perdure.admin.api.operations import actions
+from perdure.admin.api.reruns import rerun_routes
 from perdure.node.config.model import RetentionConfig
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.steps import StepOptions
@@ -74,7 +75,7 @@ NOT_GENERATED = {
 
 def offered() -> set[str]:
     """Returns the product's public options and its admin verbs for invocations."""
-    routes = [*(route for route in actions.ROUTES if route.method == "PATCH"), *inspection.ROUTES]
+    routes = [*actions.ROUTES, *rerun_routes.ROUTES, *inspection.ROUTES]
     return _qualify(
         declared=[*HandlerOptions.__struct_fields__, *ServiceOptions.__struct_fields__],
         step=StepOptions.__struct_fields__,

@@ -14,8 +14,8 @@ from tests.simulation.harness.product import scenario as s
 from tests.simulation.harness.product.families import AnyScenario
 
 from perdure import Retry
-from perdure.admin.api.operations import actions, retries
-from perdure.admin.api.rerun_safety import descendants, repeated_calls
+from perdure.admin.api.reruns import retries, starting
+from perdure.admin.api.reruns.safety import descendants, repeated_calls
 from perdure.core import hashing
 from perdure.core.ids import InvocationId
 from perdure.engine import erasure, hooks, schedules
@@ -289,7 +289,7 @@ _CALLS = [
     Mutation(
         "requests-are-served",
         "a rerun is refused if the invocation hasn't started",
-        patch.object(actions, "_completed", lambda row, _: row),
+        patch.object(starting, "_completed", lambda row, _: row),
         _scenario(s.Call(1, delay=3), s.Rerun(1, after=1)),
     ),
 ]
@@ -485,7 +485,7 @@ _RERUNS = [
     Mutation(
         "kept-steps-do-not-run-again",
         "a rerun begins at the chosen step",
-        patch.object(actions, "find_cut", _returning(1)),
+        patch.object(starting, "find_cut", _returning(1)),
         _scenario(_handler(s.Work(2, 1), s.Gate(3)), s.Rerun(1, "gate", after_fix=True, after=3)),
     ),
     Mutation(

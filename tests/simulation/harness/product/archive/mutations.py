@@ -10,8 +10,8 @@ from tests.simulation.harness.product.archive import tenant
 from tests.simulation.harness.product.archive.simulation import COUNTED, EXPIRES
 from tests.simulation.harness.product.mutations import Mutation, Patch
 
-from perdure.admin.api.operations import retries
-from perdure.admin.api.rerun_safety import repeated_calls
+from perdure.admin.api.reruns import retries
+from perdure.admin.api.reruns.safety import repeated_calls
 from perdure.engine import statistics
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations import accept, archive, completions

@@ -13,9 +13,9 @@ from tests.simulation.harness.product.mutations import Mutation
 from tests.simulation.harness.product.scenario import Action
 
 from perdure import Retry
-from perdure.admin.api.operations import actions, bulk_retry, retries
-from perdure.admin.api.rerun_safety import failure_points, stored_failures
-from perdure.admin.api.rerun_safety.failure_points import FailurePoint
+from perdure.admin.api.reruns import bulk_retry, retries, starting
+from perdure.admin.api.reruns.safety import failure_points, stored_failures
+from perdure.admin.api.reruns.safety.failure_points import FailurePoint
 from perdure.core import hashing
 from perdure.engine import objects
 from perdure.engine.invocations import (
@@ -96,14 +96,14 @@ _SLOW_SAGA = t.Saga(21, (t.Book(22, refund=t.Step(3)), t.Sleep(23, 6)))
 _SHARED = t.Call(24, (t.Book(25, t.Step(6)),), key=24, sharing="idempotency")
 _FLIGHT = t.Call(26, (t.Book(27),), "workflow", is_undone_by_caller=True)
 _RANDOM_IDS = patch.object(hashing, "idempotent_uuid", side_effect=count(1))
-_NO_CUT = patch.object(actions, "find_cut", return_value=1)
-_NEW_IDS = patch.object(actions, "KEPT_IDENTITY", inf)
+_NO_CUT = patch.object(starting, "find_cut", return_value=1)
+_NEW_IDS = patch.object(starting, "KEPT_IDENTITY", inf)
 
 _BOOKINGS = [
     Mutation(
         "success-means-booked",
         "a rerun doesn't attach to compensated work",
-        patch.object(actions, "check_undone_calls", AsyncMock()),
+        patch.object(starting, "check_undone_calls", AsyncMock()),
         _two((t.Saga(3, (_FLIGHT, _BUG)),), (t.Book(4),)),
     ),
     Mutation(

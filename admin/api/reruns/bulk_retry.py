@@ -15,17 +15,17 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.requests import parse_invocation
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.operations.retries import submit
-from perdure.admin.api.operations.retry_decision import Includable
-from perdure.admin.api.operations.retry_messages import RetryOptions, RetryVerdict
-from perdure.admin.api.operations.retry_order import (
+from perdure.admin.api.reruns.retries import submit
+from perdure.admin.api.reruns.retry_decision import Includable
+from perdure.admin.api.reruns.retry_messages import RetryOptions, RetryVerdict
+from perdure.admin.api.reruns.retry_order import (
     RetryPosition,
     read_positions,
     split_into_rounds,
 )
-from perdure.admin.api.rerun_safety.compensations import Cleanup
-from perdure.admin.api.rerun_safety.started_steps import uses_at_most_once
-from perdure.admin.api.rerun_safety.unreported_sagas import read_saga_handlers
+from perdure.admin.api.reruns.safety.compensations import Cleanup
+from perdure.admin.api.reruns.safety.started_steps import uses_at_most_once
+from perdure.admin.api.reruns.safety.unreported_sagas import read_saga_handlers
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.core.retry import Backoff
 from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RUNS

@@ -20,13 +20,13 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.rerun_safety.compensations import (
+from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     has_compensated,
     kept_commands,
     read_saga,
 )
-from perdure.admin.api.rerun_safety.stored_failures import read_call_fates
+from perdure.admin.api.reruns.safety.stored_failures import read_call_fates
 from perdure.core.errors import NotImplementedHere
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.shared_calls import call_in, find_summary, is_superseded

@@ -12,7 +12,7 @@ from perdure.admin.api.http.forwarding import by_partition_parameter
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_partitions
 from perdure.admin.api.http.table_scan import store_of
-from perdure.admin.api.rerun_safety.descendants import Survey
+from perdure.admin.api.reruns.safety.descendants import Survey
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.saga_handlers import handler_digest, list_saga_handlers
 from perdure.node.access.permissions import Permission

@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from perdure.admin.api.rerun_safety.started_steps import has_started_step
+from perdure.admin.api.reruns.safety.started_steps import has_started_step
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.children import callees
 from perdure.engine.invocations.notifications import output_ending

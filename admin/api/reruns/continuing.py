@@ -10,17 +10,17 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
-from perdure.admin.api.operations.actions import check_retry, rerun
-from perdure.admin.api.operations.retry_decision import WarningCode
-from perdure.admin.api.operations.retry_messages import (
+from perdure.admin.api.reruns.retry_decision import WarningCode
+from perdure.admin.api.reruns.retry_messages import (
     RetryOptions,
     RetryVerdict,
     WaitingCaller,
     with_run,
 )
-from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
-from perdure.admin.api.rerun_safety.rerun_points import Cut
-from perdure.admin.api.rerun_safety.stored_failures import read_failure
+from perdure.admin.api.reruns.safety.failure_points import FailurePoint, Obstacle
+from perdure.admin.api.reruns.safety.rerun_points import Cut
+from perdure.admin.api.reruns.safety.stored_failures import read_failure
+from perdure.admin.api.reruns.starting import check_retry, rerun
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, KEPT_IDENTITY
 from perdure.engine.invocations.children import calls_in

@@ -14,8 +14,8 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.rerun_safety.compensations import is_cleanup_run, kept_commands
-from perdure.admin.api.rerun_safety.rerun_points import undone_entries
+from perdure.admin.api.reruns.safety.compensations import is_cleanup_run, kept_commands
+from perdure.admin.api.reruns.safety.rerun_points import undone_entries
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.commands.apply_version import RERUNS_AWAIT_CLEANUP

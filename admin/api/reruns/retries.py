@@ -16,28 +16,28 @@ from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.operations.actions import LATEST, check_retry, choose, rerun
-from perdure.admin.api.operations.continuing import continue_tree, find_point
-from perdure.admin.api.operations.retry_decision import EXPIRED_CALLS, Facts, decide
-from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
-from perdure.admin.api.operations.retry_messages import (
+from perdure.admin.api.invocations.deployment_choice import LATEST, choose
+from perdure.admin.api.reruns.continuing import continue_tree, find_point
+from perdure.admin.api.reruns.retry_decision import EXPIRED_CALLS, Facts, decide
+from perdure.admin.api.reruns.retry_forwarding import by_partition, post_to_leader
+from perdure.admin.api.reruns.retry_messages import (
     RetryOptions,
     RetryVerdict,
     WaitingCaller,
     with_run,
 )
-from perdure.admin.api.operations.retry_order import has_newer_success
-from perdure.admin.api.rerun_safety.compensations import (
+from perdure.admin.api.reruns.retry_order import has_newer_success
+from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     SagaState,
     is_cleanup_run,
     read_operations,
     read_saga,
 )
-from perdure.admin.api.rerun_safety.descendants import Survey, read_work, survey
-from perdure.admin.api.rerun_safety.failure_points import FailurePoint, Obstacle
-from perdure.admin.api.rerun_safety.late_retries import has_expired_calls
-from perdure.admin.api.rerun_safety.repeated_calls import (
+from perdure.admin.api.reruns.safety.descendants import Survey, read_work, survey
+from perdure.admin.api.reruns.safety.failure_points import FailurePoint, Obstacle
+from perdure.admin.api.reruns.safety.late_retries import has_expired_calls
+from perdure.admin.api.reruns.safety.repeated_calls import (
     Repetition,
     calls_of,
     combine,
@@ -46,8 +46,9 @@ from perdure.admin.api.rerun_safety.repeated_calls import (
     has_been_stopped,
     has_newer_rerun,
 )
-from perdure.admin.api.rerun_safety.rerun_points import find_cut
-from perdure.admin.api.rerun_safety.unreported_sagas import may_hide_saga
+from perdure.admin.api.reruns.safety.rerun_points import find_cut
+from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga
+from perdure.admin.api.reruns.starting import check_retry, rerun
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX

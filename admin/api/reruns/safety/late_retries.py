@@ -4,7 +4,7 @@ Once a child workflow or a call with an idempotency key has expired, repeating t
 again. Likewise, an object's newer calls leave no trace after they have expired.
 """
 
-from perdure.admin.api.rerun_safety.compensations import BUILTIN_PREFIX
+from perdure.admin.api.reruns.safety.compensations import BUILTIN_PREFIX
 from perdure.core.ids import InvocationId
 from perdure.engine.invocations.children import calls_in
 from perdure.engine.tables.invocations import Completed, has_archived_work

@@ -5,8 +5,8 @@ check, because it finishes the compensations first.
 """
 
 from perdure.admin.api.http.context import Context
-from perdure.admin.api.rerun_safety.descendants import survey
-from perdure.admin.api.rerun_safety.rerun_points import keeps_all_undone_work
+from perdure.admin.api.reruns.safety.descendants import survey
+from perdure.admin.api.reruns.safety.rerun_points import keeps_all_undone_work
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import RETRY_FACTS

@@ -3,16 +3,16 @@
 import msgspec
 from msgspec.structs import replace
 
-from perdure.admin.api.operations.actions import LATEST
-from perdure.admin.api.operations.retry_decision import (
+from perdure.admin.api.invocations.deployment_choice import LATEST
+from perdure.admin.api.reruns.retry_decision import (
     CONTINUING_SKIP_REASONS,
     SKIP_REASONS,
     Includable,
     SkipCode,
     WarningCode,
 )
-from perdure.admin.api.rerun_safety.compensations import Cleanup
-from perdure.admin.api.rerun_safety.unreported_sagas import SagaHandlers
+from perdure.admin.api.reruns.safety.compensations import Cleanup
+from perdure.admin.api.reruns.safety.unreported_sagas import SagaHandlers
 from perdure.core.ids import InvocationId, format_invocation_id
 
 

@@ -1,7 +1,7 @@
 """Applies the rule in ``failure_points.py`` to a stored invocation."""
 
 from perdure.admin.api.http.context import CallFate, Context
-from perdure.admin.api.rerun_safety.failure_points import (
+from perdure.admin.api.reruns.safety.failure_points import (
     FailurePoint,
     HandlerTraits,
     Obstacle,

@@ -13,14 +13,14 @@ from perdure.admin.api.http.requests import parse_invocation
 from perdure.admin.api.invocations.filters import outcome_shown
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.operations.bulk_retry import BulkRetry
-from perdure.admin.api.operations.retry_decision import (
+from perdure.admin.api.reruns.bulk_retry import BulkRetry
+from perdure.admin.api.reruns.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
     WARNINGS,
 )
-from perdure.admin.api.operations.retry_messages import RetryVerdict
-from perdure.admin.api.operations.retry_order import RetryPosition, read_positions
+from perdure.admin.api.reruns.retry_messages import RetryVerdict
+from perdure.admin.api.reruns.retry_order import RetryPosition, read_positions
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.node.access.caller import Caller
 

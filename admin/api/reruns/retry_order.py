@@ -20,8 +20,8 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.invocations.listing import read_by_id
-from perdure.admin.api.operations.retry_forwarding import by_partition, post_to_leader
-from perdure.admin.api.rerun_safety.repeated_calls import has_been_stopped
+from perdure.admin.api.reruns.retry_forwarding import by_partition, post_to_leader
+from perdure.admin.api.reruns.safety.repeated_calls import has_been_stopped
 from perdure.core.errors import PerdureError
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX

@@ -4,8 +4,8 @@ The rerun would keep the send in its journal, and carry on as if that work were 
 """
 
 from perdure.admin.api.http.context import Context
-from perdure.admin.api.rerun_safety.compensations import BUILTIN_PREFIX
-from perdure.admin.api.rerun_safety.descendants import read_work
+from perdure.admin.api.reruns.safety.compensations import BUILTIN_PREFIX
+from perdure.admin.api.reruns.safety.descendants import read_work
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import RETRY_FACTS

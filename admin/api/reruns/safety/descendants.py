@@ -14,7 +14,7 @@ import msgspec
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.rerun_safety.compensations import (
+from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     SagaState,
     has_succeeded_saga,
@@ -23,8 +23,8 @@ from perdure.admin.api.rerun_safety.compensations import (
     read_saga,
     was_cut_short,
 )
-from perdure.admin.api.rerun_safety.repeated_calls import has_been_stopped
-from perdure.admin.api.rerun_safety.started_steps import has_started_step
+from perdure.admin.api.reruns.safety.repeated_calls import has_been_stopped
+from perdure.admin.api.reruns.safety.started_steps import has_started_step
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.children import calls_in

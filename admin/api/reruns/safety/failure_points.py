@@ -13,9 +13,9 @@ from typing import Any, Literal, NamedTuple
 
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from perdure.admin.api.rerun_safety.compensations import BUILTIN_PREFIX, read_operations
-from perdure.admin.api.rerun_safety.rerun_points import find_undone_span
-from perdure.admin.api.rerun_safety.started_steps import has_started_step
+from perdure.admin.api.reruns.safety.compensations import BUILTIN_PREFIX, read_operations
+from perdure.admin.api.reruns.safety.rerun_points import find_undone_span
+from perdure.admin.api.reruns.safety.started_steps import has_started_step
 from perdure.core.django_tasks import TASK_REPORT
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.invocations.children import calls_in

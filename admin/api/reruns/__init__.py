@@ -1,0 +1,1 @@
+"""Runs invocations again: one at a time on request, or in bulk retries."""

@@ -1,0 +1,88 @@
+"""The endpoint that reruns a single invocation."""
+
+import msgspec
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_invocation
+from perdure.admin.api.http.requests import (
+    Request,
+    parse_invocation,
+)
+from perdure.admin.api.invocations.deployment_choice import DEPLOYMENT, KEEP, LATEST, choose
+from perdure.admin.api.reruns.starting import rerun, restart
+from perdure.core.errors import (
+    BadRequest,
+)
+from perdure.core.ids import (
+    format_invocation_id,
+)
+from perdure.node.access.permissions import Permission
+
+_JOURNAL_INDEX_MAX = 0xFFFF_FFFF
+ROUTES = Routes("invocations")
+FROM = parameters.number(
+    "from", "The index of the last journal entry to keep.", 0, _JOURNAL_INDEX_MAX, 0
+)
+FROM_STEP = parameters.text(
+    "from_step",
+    "The first step or call to run again, such as `charge`, `charge#2` or `charge#last`. "
+    "Workflows are rerun under their own id.",
+)
+FROM_ENTRY = parameters.number(
+    "from_entry",
+    "Like `from_step`, but takes the journal index of a command. Use 0 to retain only the input.",
+    0,
+    _JOURNAL_INDEX_MAX,
+    0,
+)
+INTERRUPT = parameters.flag(
+    "interrupt",
+    "Allow an unfinished invocation, which is stopped and rerun under its own id. Needs "
+    "`from_step` or `from_entry`.",
+)
+FORCE = parameters.flag(
+    "force",
+    "Rerun even if a compensation has failed, or if the rerun would rely on work that may have "
+    "been undone or killed.",
+)
+
+
+class Restarted(msgspec.Struct):
+    """The ID of the invocation created by a restart."""
+
+    new_invocation_id: str
+
+
+@ROUTES.add(
+    "PATCH",
+    "/invocations/{id}/restart-as-new",
+    permission=Permission.ACT,
+    routing=by_invocation,
+    query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT, FORCE),
+    errors=(400, 404, 409, 410, 422, 425, 501, 503),
+)
+async def restart_invocation(context: Context, request: Request) -> Restarted:
+    """Rerun a completed invocation as a new invocation, from a step or journal index."""
+    target = parse_invocation(request.parameters["id"])
+    may_interrupt, force = request.get(INTERRUPT), request.get(FORCE)
+    given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
+    if len(given) > 1:
+        raise BadRequest(f"specify only one of {' and '.join(given)}")
+    if given and given != [FROM.name]:
+        step = request.get(FROM_STEP)
+        point = request.get(FROM_ENTRY) if step is None else step
+        deployment = choose(request.get(DEPLOYMENT), LATEST)
+        run = await rerun(
+            context, target, point, deployment, may_interrupt=may_interrupt, force=force
+        )
+        assert run is not None, "only retries are skipped"
+        return Restarted(format_invocation_id(run))
+    if may_interrupt:
+        raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")
+    from_index = request.get(FROM)
+    # Replaying steps needs the code that recorded them, but any revision can take the input.
+    usual = KEEP if from_index > 0 else LATEST
+    deployment = choose(request.get(DEPLOYMENT), usual)
+    fresh = await restart(context, target, from_index, deployment, force)
+    return Restarted(format_invocation_id(fresh))
