@@ -20,7 +20,7 @@ from perdure.admin.api.reruns.retry_messages import (
 from perdure.admin.api.reruns.safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.reruns.safety.rerun_points import Cut
 from perdure.admin.api.reruns.safety.stored_failures import read_failure
-from perdure.admin.api.reruns.starting import check_retry, rerun
+from perdure.admin.api.reruns.starting import Retry, prepare_retry, start_retry
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import ARCHIVED_FAILURES, KEPT_IDENTITY
 from perdure.engine.invocations.children import calls_in
@@ -57,6 +57,7 @@ async def continue_tree(
 ) -> RetryVerdict:
     """Continues an invocation's failed calls and then the invocation, or only checks them."""
     start = point.cut if point.restarts_saga else Cut(point.cut, point.compensation)
+    retry = Retry(target, row, options.deployment, start, from_failure=True)
     callees = [*map(format_invocation_id, point.callees)]
     store = context.gateway.store(partition_key_of(target))
     inner = replace(
@@ -71,7 +72,7 @@ async def continue_tree(
         has_used_state = has_stale_reads(store, target, row.spec, is_claimed=True)
         verdict = replace(verdict, objects=((lock_of(row.spec).hex(), has_used_state),))
     if options.dry_run or (callees and not options.caller_path):  # Otherwise, this has been done.
-        await check_retry(context, target, row, options.deployment, start)
+        await prepare_retry(context, retry)
         forecasts = await submit(context, callees, replace(inner, dry_run=True))
         checked = _check_objects(_add_callees(verdict, forecasts))
         if options.dry_run or checked.skip is not None:
@@ -87,7 +88,7 @@ async def continue_tree(
     lock = lock_of(row.spec) if row.spec.target.kind == HandlerKind.EXCLUSIVE else b""
     context.continuing_locks[lock] += 1
     try:
-        run = await rerun(context, target, start, options.deployment, row, from_failure=True)
+        run = await start_retry(context, retry)
     finally:
         context.continuing_locks[lock] -= 1
         if not context.continuing_locks[lock]:

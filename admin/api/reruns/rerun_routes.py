@@ -76,7 +76,6 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
         run = await rerun(
             context, target, point, deployment, may_interrupt=may_interrupt, force=force
         )
-        assert run is not None, "only retries are skipped"
         return Restarted(format_invocation_id(run))
     if may_interrupt:
         raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")

@@ -48,7 +48,7 @@ from perdure.admin.api.reruns.safety.repeated_calls import (
 )
 from perdure.admin.api.reruns.safety.rerun_points import find_cut
 from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga
-from perdure.admin.api.reruns.starting import check_retry, rerun
+from perdure.admin.api.reruns.starting import Retry, prepare_retry, start_retry
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
@@ -212,12 +212,20 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return verdict
     if point is not None:
         return await continue_tree(context, target, row, point, verdict, options, submit)
-    if options.dry_run:
-        await check_retry(context, target, row, options.deployment)
-        return verdict
     input = _input_without(store, target, [each.span for each in repeated if each.span])
-    run = await rerun(context, target, 0, options.deployment, row, input=input)
-    return with_run(verdict, run)
+    return await _start(
+        context, Retry(target, row, options.deployment, input=input), verdict, options
+    )
+
+
+async def _start(
+    context: Context, retry: Retry, verdict: RetryVerdict, options: RetryOptions
+) -> RetryVerdict:
+    """Starts a retry or, in a dry run, only checks it."""
+    if options.dry_run:
+        await prepare_retry(context, retry)
+        return verdict
+    return with_run(verdict, await start_retry(context, retry))
 
 
 async def _survey_repeated(
@@ -304,10 +312,9 @@ async def _resume(
         is_safe = is_pending and decide(facts).skip is None
     if not is_safe:
         return replace(verdict, skip="compensation_failed")
-    if options.dry_run:
-        return verdict
-    run = await rerun(context, target, saga.entry, options.deployment, row)
-    return with_run(verdict, run)
+    return await _start(
+        context, Retry(target, row, options.deployment, saga.entry), verdict, options
+    )
 
 
 def _add_survey(

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, repin
@@ -65,6 +65,25 @@ from perdure.node.registry.rerun_options import options_for_rerun
 log = logger("admin")
 
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
+_OUTDATED = (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
+
+
+class Retry(NamedTuple):
+    """A rerun that a bulk retry has found safe.
+
+    Attributes:
+        row: The run that was checked.
+        point: Where the new run starts. The default is the beginning.
+        from_failure: Whether the invocation is being continued, so that its caller may attach.
+        input: A replacement for the original input.
+    """
+
+    id: InvocationId
+    row: Completed
+    deployment: str
+    point: int | Cut = 0
+    from_failure: bool = False
+    input: bytes | None = None
 
 
 class _Plan(NamedTuple):
@@ -124,7 +143,7 @@ async def restart(
     )
     if route is not None:
         options = _current_options(context, target, spec, route)
-        command = msgspec.structs.replace(command, options=options)
+        command = replace(command, options=options)
     await _check_cleanup(context, command, from_index + 1, force)
     outcome = await context.propose(command, key)
     if outcome is OperatorResult.NOT_RESTARTABLE:
@@ -141,24 +160,18 @@ async def restart(
 async def rerun(
     context: Context,
     target: InvocationId,
-    point: str | int | Cut,
+    point: str | int,
     deployment: str,
-    checked: Completed | None = None,
-    input: bytes | None = None,
-    may_interrupt: bool = False,
-    force: bool = False,
-    from_failure: bool = False,
-) -> InvocationId | None:
-    """Reruns an invocation, and returns the ID of the new run.
+    *,
+    may_interrupt: bool,
+    force: bool,
+) -> InvocationId:
+    """Reruns an invocation at an operator's request, and returns the ID of the new run.
 
     Args:
         point: The step name or journal index to rerun from.
-        checked: For a bulk retry, the run that it has found safe to repeat. If that has been rerun
-            or has continued in the meantime, the function returns None.
-        input: A replacement for the original input.
         may_interrupt: Whether to allow an invocation that hasn't completed.
         force: Whether to disregard compensations that have failed or may yet run.
-        from_failure: Whether the invocation is being continued, so that its caller may attach.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be rerun.
@@ -166,45 +179,66 @@ async def rerun(
         NotImplementedHere: Some nodes haven't been upgraded yet.
     """
     context.gateway.check_version(RUNS, "reruns and retries")
-    text, key = format_invocation_id(target), partition_key_of(target)
-    row = context.gateway.store(key).invocations.get(target)
-    is_retry = checked is not None
-    if checked is not None and row is not None and not _is_unchanged(row, checked):
-        return None
+    text = format_invocation_id(target)
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if may_interrupt and isinstance(row, Started):
         context.gateway.check_version(LIFECYCLE, "reruns of unfinished invocations")
     else:
         row = _completed(row, text)
     command = _make_rerun(context, target, row, point, deployment)
-    command = msgspec.structs.replace(command, is_retry=is_retry, input=input)
-    if from_failure:
-        is_called = find_original(context.gateway.store(key), target, row)[1].spec.sink is not None
-        command = msgspec.structs.replace(command, serves_caller=is_called, keeps_callers=True)
-        await check_killed_sends(context, command.id, command.cut)
-    if is_retry:  # A bulk retry has already finished the compensations.
-        await check_undone_calls(context, command.id, command.cut)
-    else:
-        await _check_cleanup(context, command, command.cut, force)
-    outcome = await context.propose(command, key)
-    is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
-    if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
-        return None  # another request won the race, or the workflow has been started again
-    if command.interrupts and is_outdated:
+    await _check_cleanup(context, command, command.cut, force)
+    if (rejection := await _propose(context, command)) is None:
+        return command.new_id
+    if command.interrupts and rejection in _OUTDATED:
         raise Conflict(f"the run of {text} has just ended: check its status before you rerun it")
+    raise _rejection_of_rerun(target, rejection)
+
+
+async def prepare_retry(context: Context, retry: Retry) -> Rerun:
+    """Returns the command for a retry, or raises the error with which the retry is refused.
+
+    A preview calls this too, so that it can't promise what the retry would refuse.
+    """
+    target, row = retry.id, retry.row
+    command = _make_rerun(context, target, row, retry.point, retry.deployment)
+    command = replace(command, is_retry=True, input=retry.input)
+    if retry.from_failure:
+        _, original = find_original(context.gateway.store(partition_key_of(target)), target, row)
+        command = replace(command, serves_caller=original.spec.sink is not None, keeps_callers=True)
+        await check_killed_sends(context, target, command.cut)
+    # A bulk retry has already finished the compensations.
+    await check_undone_calls(context, target, command.cut)
+    return command
+
+
+async def start_retry(context: Context, retry: Retry) -> InvocationId | None:
+    """Starts a retry, and returns the ID of the new run.
+
+    Returns None if the run has been rerun or has continued since it was checked.
+    """
+    row = context.gateway.store(partition_key_of(retry.id)).invocations.get(retry.id)
+    if row is None:
+        raise _rejection_of_rerun(retry.id, OperatorResult.NOT_FOUND)
+    if not isinstance(row, Completed) or row.rerun_as is not None:
+        return None
+    if row.spec.accepted_lsn != retry.row.spec.accepted_lsn:
+        return None
+    command = await prepare_retry(context, retry._replace(row=row))
+    if (rejection := await _propose(context, command)) is None:
+        return command.new_id
+    if rejection in _OUTDATED or rejection is OperatorResult.SUPERSEDED:
+        return None  # another request won the race, or the workflow has been started again
+    raise _rejection_of_rerun(retry.id, rejection)
+
+
+async def _propose(context: Context, command: Rerun) -> OperatorResult | None:
+    """Proposes a rerun. Returns why it was rejected, or None if it has started."""
+    outcome = await context.propose(command, partition_key_of(command.id))
     if isinstance(outcome, OperatorResult):
-        raise _rejection_of_rerun(target, outcome)
-    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(command.new_id))
-    return command.new_id
-
-
-async def check_retry(
-    context: Context, target: InvocationId, row: Completed, deployment: str, point: Point = 0
-) -> None:
-    """Raises the error with which ``rerun`` would refuse a bulk retry, but changes nothing."""
-    cut = _make_rerun(context, target, row, point, deployment).cut
-    if cut > 1:
-        await check_killed_sends(context, target, cut)
-    await check_undone_calls(context, target, cut)
+        return outcome
+    id, new_id = map(format_invocation_id, (command.id, command.new_id))
+    log.info("admin.invocation.restarted", id=id, new_id=new_id)
+    return None
 
 
 def _rejection_of_rerun(target: InvocationId, outcome: OperatorResult) -> PerdureError:
@@ -214,11 +248,6 @@ def _rejection_of_rerun(target: InvocationId, outcome: OperatorResult) -> Perdur
     if outcome is OperatorResult.NOT_RESTARTABLE:
         return Unprocessable(f"an earlier call of {text} never started: rerun from that call")
     return explain_rejection(target, "restart-as-new", outcome)
-
-
-def _is_unchanged(row: Invocation, checked: Completed) -> bool:
-    is_latest = isinstance(row, Completed) and row.rerun_as is None
-    return is_latest and row.spec.accepted_lsn == checked.spec.accepted_lsn
 
 
 async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, force: bool) -> None:
