@@ -17,7 +17,7 @@ from perdure.admin.api.http.requests import Request, Response, json_response, pa
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, choose
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.operations.actions import VERBS, act, resume, start
-from perdure.admin.api.reruns.starting import restart
+from perdure.admin.api.reruns.starting import prepare_restart, start_rerun
 from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
     InvocationId,
@@ -167,7 +167,8 @@ async def apply_verb(
     async def apply(target: InvocationId) -> object:
         text = format_invocation_id(target)
         if verb == _RESTART:
-            fresh = await restart(context, target, 0, chosen)
+            prepared = await prepare_restart(context, target, 0, chosen)
+            fresh = await start_rerun(context, prepared.command)
             return RestartedInvocation(text, format_invocation_id(fresh))
         if verb == _RESUME:
             await resume(context, target, chosen)

@@ -10,7 +10,7 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.invocations.deployment_choice import DEPLOYMENT, KEEP, LATEST, choose
-from perdure.admin.api.reruns.starting import rerun, restart
+from perdure.admin.api.reruns.starting import Prepared, prepare_rerun, prepare_restart, start_rerun
 from perdure.core.errors import (
     BadRequest,
 )
@@ -64,6 +64,11 @@ class Restarted(msgspec.Struct):
 )
 async def restart_invocation(context: Context, request: Request) -> Restarted:
     """Rerun a completed invocation as a new invocation, from a step or journal index."""
+    prepared = await _prepare(context, request)
+    return Restarted(format_invocation_id(await start_rerun(context, prepared.command)))
+
+
+async def _prepare(context: Context, request: Request) -> Prepared:
     target = parse_invocation(request.parameters["id"])
     may_interrupt, force = request.get(INTERRUPT), request.get(FORCE)
     given = [each.name for each in (FROM, FROM_STEP, FROM_ENTRY) if each.name in request.query]
@@ -73,15 +78,13 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
         step = request.get(FROM_STEP)
         point = request.get(FROM_ENTRY) if step is None else step
         deployment = choose(request.get(DEPLOYMENT), LATEST)
-        run = await rerun(
+        return await prepare_rerun(
             context, target, point, deployment, may_interrupt=may_interrupt, force=force
         )
-        return Restarted(format_invocation_id(run))
     if may_interrupt:
         raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")
     from_index = request.get(FROM)
     # Replaying steps needs the code that recorded them, but any revision can take the input.
     usual = KEEP if from_index > 0 else LATEST
     deployment = choose(request.get(DEPLOYMENT), usual)
-    fresh = await restart(context, target, from_index, deployment, force)
-    return Restarted(format_invocation_id(fresh))
+    return await prepare_restart(context, target, from_index, deployment, force)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, repin
 from perdure.admin.api.invocations.rejections import explain_rejection
+from perdure.admin.api.reruns.retry_messages import Risk
 from perdure.admin.api.reruns.safety.killed_sends import check_killed_sends
 from perdure.admin.api.reruns.safety.owed_compensations import check_compensations
 from perdure.admin.api.reruns.safety.repeated_calls import find_original
@@ -68,6 +69,13 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 _OUTDATED = (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
 
 
+class Prepared(NamedTuple):
+    """A command that has passed its checks, and the warnings to show before it is proposed."""
+
+    command: Rerun | Restart
+    warnings: list[Risk]
+
+
 class Retry(NamedTuple):
     """A rerun that a bulk retry has found safe.
 
@@ -95,10 +103,10 @@ class _Plan(NamedTuple):
     serving: Route | None
 
 
-async def restart(
+async def prepare_restart(
     context: Context, target: InvocationId, from_index: int, deployment: str, force: bool = False
-) -> InvocationId:
-    """Restarts a completed invocation after the entry ``from_index``, and returns the new ID.
+) -> Prepared:
+    """Checks a restart of a completed invocation after the entry ``from_index``.
 
     Raises:
         NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be restarted.
@@ -144,20 +152,10 @@ async def restart(
     if route is not None:
         options = _current_options(context, target, spec, route)
         command = replace(command, options=options)
-    await _check_cleanup(context, command, from_index + 1, force)
-    outcome = await context.propose(command, key)
-    if outcome is OperatorResult.NOT_RESTARTABLE:
-        raise Unprocessable(
-            f"{text} can't be restarted with from={from_index}: an earlier step has no result, or "
-            "was recorded with service protocol 5"
-        )
-    if isinstance(outcome, OperatorResult):
-        raise explain_rejection(target, "restart-as-new", outcome)
-    log.info("admin.invocation.restarted", id=text, new_id=format_invocation_id(fresh))
-    return fresh
+    return Prepared(command, await _check(context, command, from_index + 1, force))
 
 
-async def rerun(
+async def prepare_rerun(
     context: Context,
     target: InvocationId,
     point: str | int,
@@ -165,8 +163,8 @@ async def rerun(
     *,
     may_interrupt: bool,
     force: bool,
-) -> InvocationId:
-    """Reruns an invocation at an operator's request, and returns the ID of the new run.
+) -> Prepared:
+    """Checks a rerun that an operator has requested.
 
     Args:
         point: The step name or journal index to rerun from.
@@ -186,12 +184,28 @@ async def rerun(
     else:
         row = _completed(row, text)
     command = _make_rerun(context, target, row, point, deployment)
-    await _check_cleanup(context, command, command.cut, force)
+    return Prepared(command, await _check(context, command, command.cut, force))
+
+
+async def start_rerun(context: Context, command: Rerun | Restart) -> InvocationId:
+    """Starts a rerun or restart that has been prepared, and returns the ID of the new run.
+
+    Raises:
+        NotFound, Conflict, Unprocessable, Gone: The engine has rejected it.
+    """
     if (rejection := await _propose(context, command)) is None:
         return command.new_id
+    text = format_invocation_id(command.id)
+    if isinstance(command, Restart):
+        if rejection is OperatorResult.NOT_RESTARTABLE:
+            raise Unprocessable(
+                f"{text} can't be restarted with from={command.from_index}: an earlier step has no "
+                "result, or was recorded with service protocol 5"
+            )
+        raise explain_rejection(command.id, "restart-as-new", rejection)
     if command.interrupts and rejection in _OUTDATED:
         raise Conflict(f"the run of {text} has just ended: check its status before you rerun it")
-    raise _rejection_of_rerun(target, rejection)
+    raise _rejection_of_rerun(command.id, rejection)
 
 
 async def prepare_retry(context: Context, retry: Retry) -> Rerun:
@@ -231,7 +245,7 @@ async def start_retry(context: Context, retry: Retry) -> InvocationId | None:
     raise _rejection_of_rerun(retry.id, rejection)
 
 
-async def _propose(context: Context, command: Rerun) -> OperatorResult | None:
+async def _propose(context: Context, command: Rerun | Restart) -> OperatorResult | None:
     """Proposes a rerun. Returns why it was rejected, or None if it has started."""
     outcome = await context.propose(command, partition_key_of(command.id))
     if isinstance(outcome, OperatorResult):
@@ -250,13 +264,15 @@ def _rejection_of_rerun(target: InvocationId, outcome: OperatorResult) -> Perdur
     return explain_rejection(target, "restart-as-new", outcome)
 
 
-async def _check_cleanup(context: Context, command: Rerun | Restart, cut: int, force: bool) -> None:
+async def _check(context: Context, command: Rerun | Restart, cut: int, force: bool) -> list[Risk]:
+    """Runs the checks of an operator's rerun, and returns its warnings."""
     has_sagas = command.keeps_awakeables  # Both are specific to perdure's SDK.
     is_cautious = has_sagas and not force
     if is_cautious:
         await check_compensations(context, command.id, cut)
         await check_killed_sends(context, command.id, cut)
     await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious, force=force)
+    return []
 
 
 def _plan(
