@@ -63,6 +63,7 @@ FEATURES = {
         "statistics for 7 and 30 days",
         "fewer snapshot sets for large tables",
     ),
+    13: ("retries of failed sends whose sender has expired",),
 }
 """The user-facing names of the features that each apply version introduced."""
 
