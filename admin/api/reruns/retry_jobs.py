@@ -17,7 +17,6 @@ from perdure.admin.api.reruns.bulk_retry import BulkRetry
 from perdure.admin.api.reruns.retry_decision import (
     INCLUDED_BY,
     NEEDS_REVIEW,
-    WARNINGS,
 )
 from perdure.admin.api.reruns.retry_messages import RetryVerdict
 from perdure.admin.api.reruns.retry_order import RetryPosition, read_positions
@@ -87,8 +86,8 @@ class RetryJob:
             elif id in advice:  # The batch was retried without this caller's input.
                 notes.append(Note(id, "warning", advice[id], "unselected_caller", True))
             notes += (
-                Note(id, "warning", WARNINGS[risk], risk, risk in NEEDS_REVIEW)
-                for risk in each.warnings
+                Note(id, "warning", risk.reason, risk.code, risk.code in NEEDS_REVIEW)
+                for risk in each.list_warnings()
             )
             notes += (Note(callee, "callee") for callee in each.callee_ids)
         return notes

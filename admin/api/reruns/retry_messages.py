@@ -7,6 +7,7 @@ from perdure.admin.api.invocations.deployment_choice import LATEST
 from perdure.admin.api.reruns.retry_decision import (
     CONTINUING_SKIP_REASONS,
     SKIP_REASONS,
+    WARNINGS,
     Includable,
     SkipCode,
     WarningCode,
@@ -53,13 +54,22 @@ class RetryOptions(msgspec.Struct, frozen=True, kw_only=True):
     caller: WaitingCaller = WaitingCaller()
 
 
+class Risk(msgspec.Struct, frozen=True):
+    """A warning that carries its own text."""
+
+    code: str
+    reason: str
+
+
 class RetryVerdict(msgspec.Struct, omit_defaults=True):
     """What became of an invocation: a new run, a skip or an error. A dry run starts no new run.
 
     - `caller_ids` lists the callers that still have to be retried, so that they repeat their calls.
     - `due` lists the failed compensations that have to be repeated.
-    - `refusal` says why one of them, or a callee, couldn't be started. For `unverified`, it
-      replaces the general reason.
+    - `refusal` says why one of them, or a callee, couldn't be started.
+    - `reason` replaces the general reason for the skip.
+    - `risks` lists further warnings. A coordinator from before 0.13.0 ignores these, whereas it
+      would fail to decode a new code in `warnings`.
     - `callee_ids` lists the failed calls, at any depth, that continue along with it.
     - `objects` has the lock of each exclusive call among them, and whether it has used state.
     """
@@ -76,12 +86,25 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     refusal: str = ""
     callee_ids: tuple[str, ...] = ()
     objects: tuple[tuple[str, bool], ...] = ()
+    reason: str = ""
+    risks: tuple[Risk, ...] = ()
+
+    def list_warnings(self) -> list[Risk]:
+        """Returns all warnings. A risk replaces the general text of a warning with its code."""
+        risks = self.risks if self.skip is None else ()
+        codes = {each.code for each in risks}
+        return [
+            *(Risk(code, WARNINGS[code]) for code in self.warnings if code not in codes),
+            *risks,
+        ]
 
     def explain_skip(self, *, from_failure: bool) -> str:
         """Returns the general reason for the skip, followed by the refusal if there was one."""
         assert self.skip is not None
         reason = (CONTINUING_SKIP_REASONS if from_failure else SKIP_REASONS)[self.skip]
-        if self.skip == "unverified" and self.refusal:
+        if self.reason:
+            return self.reason
+        if self.skip == "unverified" and self.refusal:  # from a leader that runs 0.12.0
             return self.refusal
         if self.skip == "callee_skipped":
             return f"{reason}. The call was skipped because {self.refusal}"

@@ -57,6 +57,7 @@ class FailurePoint(NamedTuple):
     If ``restarts_saga`` is true, ``cut`` is the start of a block that has been compensated.
     ``compensation`` is set if the run continues only to finish the compensation at that entry.
     ``has_unfinished_steps`` is true if a step that will run again never recorded a result.
+    ``steps`` has the entries of the steps that run again with the same idempotency key.
     """
 
     cut: int
@@ -64,6 +65,7 @@ class FailurePoint(NamedTuple):
     restarts_saga: bool = False
     compensation: int = 0
     has_unfinished_steps: bool = False
+    steps: tuple[int, ...] = ()
 
 
 class Obstacle(NamedTuple):
@@ -105,8 +107,9 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     callees = _find_callees(journal, pending)
     if isinstance(callees, Obstacle):
         return callees
-    steps = (awaited[at] for at in pending if journal[at].type == T.RUN_COMMAND)
-    return FailurePoint(cut, callees, has_unfinished_steps=any(id not in results for id in steps))
+    steps = tuple(at for at in sorted(pending) if journal[at].type == T.RUN_COMMAND)
+    has_unfinished = any(awaited[at] not in results for at in steps)
+    return FailurePoint(cut, callees, has_unfinished_steps=has_unfinished, steps=steps)
 
 
 def _as_work(entry: Entry, traits: HandlerTraits) -> Any:
