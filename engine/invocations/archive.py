@@ -13,6 +13,7 @@ from perdure.core.ids import InvocationId
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import ArchiveFull
+from perdure.engine.commands.apply_version import LATE_RESULTS
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.transition_types import Removal, RerunHandover
 from perdure.engine.statistics import Charge, charge_allowance
@@ -20,6 +21,7 @@ from perdure.engine.tables.daily_totals import DAY_MS
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
+    Spec,
     archived_until_ms,
     object_of,
     result_bytes,
@@ -92,21 +94,26 @@ def delete(removal: Removal) -> None:
         _clear(removal.context.store, removal.id)
 
 
+def charge_bytes(context: ApplyContext, spec: Spec, size: int) -> bool:
+    """Counts bytes towards a handler's daily allowance. Returns whether they fit."""
+    charge = charge_allowance(context, spec.target, size)
+    if charge is Charge.FIRST_REFUSAL:
+        context.actions.append(ArchiveFull(spec.target.handler_name(), context.now_ms // DAY_MS))
+    return charge is Charge.FITS
+
+
 def _charge(context: ApplyContext, id: InvocationId, row: Completed, holds_key: bool) -> bool:
     """Counts an invocation towards its handler's daily allowance. Returns whether it fits."""
     store, result = context.store, context.store.results.get(id)
     size = result_bytes(result) if result is not None else 0
     size += sum(len(entry.payload) for _, entry in store.journal.scan(id))
+    if store.apply_version >= LATE_RESULTS:
+        size += sum(len(entry.payload) for _, entry in store.late_awakeables.scan(id))
     if holds_key:
         group = object_of(row.spec)
         size += sum(len(entry.key) + len(entry.value) for _, entry in store.state.scan(group))
         size += sum(_promise_bytes(promise) for _, promise in store.promises.scan(group))
-    charge = charge_allowance(context, row.spec.target, max(size, _CHARGED_BYTES_MIN))
-    if charge is Charge.FIRST_REFUSAL:
-        context.actions.append(
-            ArchiveFull(row.spec.target.handler_name(), context.now_ms // DAY_MS)
-        )
-    return charge is Charge.FITS
+    return charge_bytes(context, row.spec, max(size, _CHARGED_BYTES_MIN))
 
 
 def _move_from_key(store: PartitionStore, id: InvocationId, group: bytes) -> None:

@@ -84,7 +84,8 @@ def keep_retained(rerun: RerunHandover) -> None:
     # Other SDKs restart their numbering, so an old result could complete a new awakeable.
     keeps = rerun.command.keeps_awakeables and rerun.last_command > 0
     if rerun.keeps_identity:  # Nothing is discarded, so every SDK arrives at the same numbers.
-        late = (entry for _, entry in store.late_awakeables.scan(rerun.id))
+        rows = store.late_awakeables.scan(rerun.id)
+        late = (entry for _, entry in rows if entry.type == MessageType.SIGNAL_NOTIFICATION)
         rerun.entries += sorted(late, key=lambda entry: entry.appended_at_ms)
     elif keeps:
         rows = store.late_awakeables.scan(rerun.id)
@@ -115,7 +116,7 @@ def drop_with_journal(end: Termination) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Discards a deleted invocation's saved awakeable results, and stops forwarding to it."""
+    """Discards a deleted invocation's saved signals and results, and stops forwarding to it."""
     store = removal.context.store
     if not store.late_awakeables.is_empty(removal.id):
         store.late_awakeables.clear(removal.id)

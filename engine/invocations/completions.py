@@ -7,7 +7,13 @@ from perdure.engine.apply_context import ApplyContext, timers_of
 from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.apply_version import EARLY_SIGNALS, EXPLAINED_MISSING_RESULTS
 from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal, SignalOnce
-from perdure.engine.invocations import awakeables, idempotent_signals, notifications, rerun_cleanup
+from perdure.engine.invocations import (
+    awakeables,
+    idempotent_signals,
+    late_results,
+    notifications,
+    rerun_cleanup,
+)
 from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
 from perdure.engine.invocations.callers import encode_completion
@@ -47,7 +53,8 @@ _NOT_FOUND = Failure(404, "not found")
 def complete(context: ApplyContext, command: Complete) -> None:
     """Delivers a result to the waiting invocation, schedule or subscription.
 
-    Drops the result if it is a duplicate or the invocation no longer expects it.
+    If the invocation has failed, a successful result is saved for a rerun. Drops the result if it
+    is a duplicate or the invocation no longer expects it.
     """
     sink = command.sink
     if sink.type == SinkType.SCHEDULE:
@@ -60,10 +67,14 @@ def complete(context: ApplyContext, command: Complete) -> None:
         rerun_cleanup.on_finished(context, sink)
         return
     row = context.store.invocations.get(sink.caller)
-    if not awaits_results(row):
+    if row is None:
         return
     # Ignore results meant for an earlier run, or an earlier invocation with the same id.
     if row.spec.accepted_lsn != sink.accepted_lsn and not is_adopted(row.spec, sink):
+        return
+    if isinstance(row, Completed):
+        late_results.save(context, row, command)
+    if not awaits_results(row):
         return
     entry = (sink.type, command.payload)
     key = (completion_suffix(sink.completion_id), command.failed)

@@ -37,15 +37,20 @@ _CONTINUED_IF_FAILED = (T.RUN_COMPLETION, T.CALL_COMPLETION, T.ATTACH_INVOCATION
 
 
 def retain(
-    context: ApplyContext, journal: list[Entry], command: Rerun, keeps_signals: bool
+    context: ApplyContext,
+    journal: list[Entry],
+    late: list[Entry],
+    command: Rerun,
+    keeps_signals: bool,
 ) -> tuple[list[Entry], list[Entry]]:
     """Builds a rerun's initial journal from the old journal.
 
-    Retains the entries before ``command.cut``, along with any results that they received later.
-    However, a sleep that ended or a step that failed after the cut runs again, so that the old
-    timeout or failure doesn't end the new run immediately. If the run continues from a failure,
-    so does the wait for a failed call or send, and a timer starts again in full. With
-    ``keeps_signals``, every later signal is retained too, except for cancellations.
+    Retains the entries before ``command.cut``, along with any results that they received later,
+    including the ``late`` ones that arrived after the run had ended. However, a sleep that ended or
+    a step that failed after the cut runs again, so that the old timeout or failure doesn't end the
+    new run immediately. If the run continues from a failure, so does the wait for a failed call or
+    send, and a timer starts again in full. With ``keeps_signals``, every later signal is retained
+    too, except for cancellations.
 
     Returns the new journal, and the retained commands that still have no result.
     """
@@ -63,7 +68,7 @@ def retain(
     keeps_awakeables = command.keeps_awakeables and command.cut > 1
     repeated_if_failed = _CONTINUED_IF_FAILED if command.continues else _REPEATED_IF_FAILED
     timeouts: set[int | None] = set()  # the indexes of the sleeps that start again in full
-    for entry in journal[command.cut :]:
+    for entry in (*journal[command.cut :], *late):
         if is_command(entry.type):
             continue
         message = pb.NotificationMessage.FromString(entry.payload)

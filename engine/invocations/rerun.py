@@ -14,7 +14,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, OperatorResult
 from perdure.engine.commands.apply_version import KEPT_IDENTITY, LIFECYCLE
 from perdure.engine.commands.commands import Rerun, Restart
-from perdure.engine.invocations import legacy
+from perdure.engine.invocations import late_results, legacy
 from perdure.engine.invocations.kept_entries import (
     completion_ids,
     has_unknown_callee,
@@ -62,7 +62,8 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
     if (obstacle := _find_obstacle(context, command, row)) is not None:
         return obstacle
     journal = [entry for _, entry in context.store.journal.scan(command.id)]
-    entries, pending = retain(context, journal, command, _keeps_identity(context, command))
+    late = late_results.read(context.store, command.id, journal)
+    entries, pending = retain(context, journal, late, command, _keeps_identity(context, command))
     if isinstance(row, Completed) and has_unknown_callee(entries, pending):
         return OperatorResult.NOT_RESTARTABLE
     if isinstance(row, Completed) and context.store.apply_version < LIFECYCLE:
@@ -90,7 +91,8 @@ def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResul
         return OperatorResult.NOT_RESTARTABLE
     journal = [entry for _, entry in store.journal.scan(command.id)]
     keeps_awakeables = command.keeps_awakeables and store.apply_version >= LIFECYCLE
-    entries = retain_completed(journal, command.from_index + 1, keeps_awakeables)
+    late = late_results.read(store, command.id, journal)
+    entries = retain_completed([*journal, *late], command.from_index + 1, keeps_awakeables)
     if entries is None:
         return OperatorResult.NOT_RESTARTABLE
     if store.invocations.get(command.new_id) is not None:

@@ -12,6 +12,8 @@ Every key starts with the id of the invocation that owns the journal.
 | ``events`` | id, u32 number | a diagnostic ``Event``, such as a failed attempt |
 | ``late_awakeables`` | id, u32 number | an awakeable's ``Entry``, received after the end |
 | | id, ``0xff``, LSN, u32 number | a named signal's ``Entry``, received after a failure |
+| | id, ``0xfe``, u32 completion id | a call's successful result, received after a failure |
+| | id, ``0xfe`` | an ``Entry`` with the LSN of the latest such result |
 | ``awakeable_forwards`` | id, id of a rerun that inherited the awakeables | 0 |
 """
 

@@ -60,6 +60,7 @@ _AS_WRITTEN = (
     "test_idempotent_signals.py",
     "test_incomplete_sagas.py",
     "test_kept_identity.py",
+    "test_late_results.py",
     "test_late_starts.py",
     "test_lifecycle.py",
     "test_ownership.py",

@@ -80,8 +80,14 @@ class _Result(NamedTuple):
     failure: pb.Failure | None
 
 
-def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoint | Obstacle:
-    """Returns where the completed run with this journal can continue, or why it can't."""
+def find_failure(
+    journal: Sequence[Entry], traits: HandlerTraits, late: Sequence[Entry] = ()
+) -> FailurePoint | Obstacle:
+    """Returns where the completed run with this journal can continue, or why it can't.
+
+    ``late`` has the successful results that arrived after the run had ended. They answer their
+    calls, but don't affect where the run failed, because the handler never saw them.
+    """
     work = {at: each for at, entry in enumerate(journal) if (each := _as_work(entry, traits))}
     awaited = {at: work[at].result_completion_id for at in work if journal[at].type in _AWAITED}
     awaited |= {at: each.result_completion_id for at, each in _read_attachments(journal).items()}
@@ -101,10 +107,10 @@ def find_failure(journal: Sequence[Entry], traits: HandlerTraits) -> FailurePoin
     if cut is None:
         outputs = (at for at, entry in enumerate(journal) if entry.type == T.OUTPUT_COMMAND)
         cut = next(outputs, len(journal))
-    pending = _find_pending(awaited, results, cut)
+    pending = _find_pending(awaited, results | _read_results(late), cut)
     if _may_have_run(journal, {awaited[at] for at in pending}):
         return Obstacle("at_most_once")
-    callees = _find_callees(journal, pending)
+    callees = _find_callees([*journal, *late], pending)
     if isinstance(callees, Obstacle):
         return callees
     steps = tuple(at for at in sorted(pending) if journal[at].type == T.RUN_COMMAND)
