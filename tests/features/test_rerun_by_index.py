@@ -31,6 +31,16 @@ async def pack() -> None:
     effects.append("pack")
 
 
+@step
+async def unpack() -> None:
+    effects.append("unpack")
+
+
+@step
+async def ship() -> None:
+    raise TerminalError("no courier")
+
+
 class Till(Object, elsewhere=True):
     sales = state(0)
 
@@ -50,6 +60,16 @@ class Till(Object, elsewhere=True):
             saga.undo(pack)
             await charge()
             raise TerminalError("rejected")
+
+    @handler
+    async def nest(self) -> None:
+        async with Saga() as outer:
+            outer.undo(refund)
+            await charge()
+            async with Saga() as inner:
+                inner.undo(unpack)
+                await pack()
+                await ship()
 
     @handler
     async def hold(self) -> None:
@@ -93,6 +113,14 @@ def test_no_index_continues_a_block_that_was_compensated(durable, force):
             restart(durable, sale, f"from={index}&force={force}")
         assert refusal.value.code == 422
     assert effects == ["charge", "pack", "refund"]
+
+
+def test_refusal_in_nested_sagas_names_a_step_that_is_accepted(durable):
+    sale = start(durable, Till("t").nest)
+    with pytest.raises(TerminalError, match="rerun from 'charge'"):
+        restart(durable, sale, "from_step=ship")
+    restart(durable, sale, "from_step=charge")
+    assert effects == ["charge", "pack", "unpack", "refund"] * 2
 
 
 @pytest.mark.parametrize("name", ["pack", "refund"])

@@ -93,15 +93,11 @@ def find_cut(journal: Sequence[Entry], point: Point) -> int:
         if index not in commands:
             raise BadRequest(f"entry {index} of the journal is not a command")
     number = _with_announcement(journal, commands, commands.index(index))
-    for first, compensation in _undone_blocks(journal):
-        undone = next((at for at in commands[first:number] if _names_of(journal[at])), None)
-        # Without the signal that made it fail, the block would continue instead of compensating.
-        is_in_block = number < compensation or (number == compensation and drops_signal)
-        if undone is not None and is_in_block:
-            raise Unprocessable(
-                "a saga has compensated the steps before this one, so their results are no longer "
-                f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
-            )
+    if (undone := _find_saga_start(journal, commands, number, drops_signal)) is not None:
+        raise Unprocessable(
+            "a saga has compensated the steps before this one, so their results are no longer "
+            f"valid: rerun from {_select(journal, undone)!r}, where the saga starts"
+        )
     # An index is easily off by one, and could then repeat a refund by accident. An operator who
     # really wants to repeat a compensation can select it by name.
     if isinstance(point, After) and (done := _find_succeeded_compensation(journal, index)):
@@ -149,6 +145,23 @@ def find_undone_span(journal: Sequence[Entry]) -> range | None:
         return None
     commands = [at for at, entry in enumerate(journal) if is_command(entry.type)] + [len(journal)]
     return range(*(commands[min(numbers)] for numbers in zip(*blocks, strict=True)))
+
+
+def _find_saga_start(
+    journal: Sequence[Entry], commands: Sequence[int], number: int, drops_signal: bool
+) -> int | None:
+    """Returns the entry to rerun from instead, if command ``number`` is in a compensated block.
+
+    Blocks can be nested or overlap, so this may be the start of another block.
+    """
+    start = None
+    for first, compensation in sorted(_undone_blocks(journal), reverse=True):
+        undone = next((at for at in range(first, number) if _names_of(journal[commands[at]])), None)
+        # Without the signal that made it fail, the block would continue instead of compensating.
+        is_in_block = number < compensation or (number == compensation and drops_signal)
+        if undone is not None and is_in_block:
+            start, number, drops_signal = commands[undone], undone, False
+    return start
 
 
 def _find_succeeded_compensation(journal: Sequence[Entry], cut: int) -> int | None:
