@@ -40,6 +40,7 @@ _TIMEOUT_S = 75.0
 _READ_TIMEOUT_S = 15.0  # for reads that a healthy node serves immediately
 # These reads may scan all invocations, or wait for a partition or the metadata to elect a leader.
 _SLOW_READS = (
+    "/invocations/",
     "/perdure/invocations",
     "/perdure/state/",
     "/perdure/deployments/",

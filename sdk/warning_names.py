@@ -50,6 +50,7 @@ WarningName = Literal[
     "read-only-state",
     "renamed-error",
     "retry-delays",
+    "risky-rerun",
     "schedule-zone",
     "shared-attribute",
     "shared-primitive",

@@ -15,6 +15,7 @@ from perdure.cli.invocations.invocation_selection import (
     act_on_matching,
     dry_run_option,
     filters,
+    has_terminal,
     make_selection,
     preview,
     report_empty,
@@ -29,6 +30,8 @@ from perdure.cli.output import plain, print_error, print_message, print_warning
 from perdure.core.host_names import normalize_host
 
 _ACCEPTED = 202
+# How a node, or the leader to which it forwards a request, reports a route that it lacks.
+_NO_ROUTE = (404, 501)
 # These commands ask for confirmation only if invocations are selected with filters.
 _UNCONFIRMED = ("pause", "start")
 # A started invocation returns to "inboxed" while it waits for a concurrency or rate limit.
@@ -244,8 +247,9 @@ def move(
 @click.option(
     "--force",
     is_flag=True,
-    help="Rerun even if a compensation has failed, or if the rerun would rely on work that may "
-    "have been undone or killed.",
+    help="Rerun even if a compensation has failed, if the rerun would rely on work that may have "
+    "been undone or killed, or if it would repeat an expired workflow or call with an idempotency "
+    "key.",
 )
 @click.option(
     "--from",
@@ -258,6 +262,7 @@ def move(
     metavar="latest|keep|ID",
     help="Deployment to run on.  [default: latest, or keep with --from]",
 )
+@confirm_option
 @admin_options
 def rerun(
     context: CliContext,
@@ -268,10 +273,12 @@ def rerun(
     force: bool,
     from_index: int | None,
     deployment: str | None,
+    yes: bool,
 ) -> None:
     """Rerun an invocation, and print the id of the rerun.
 
-    The invocation must have completed, unless you pass --interrupt.
+    The invocation must have completed, unless you pass --interrupt. If there are warnings, the
+    command prints them first and, on a terminal, asks for confirmation.
     """
     if interrupt and from_index is not None:
         raise click.UsageError("--interrupt can't be combined with --from: use --from-step")
@@ -286,13 +293,31 @@ def rerun(
     given["force"] = "true" if force else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
-    original: Document = {}
-    with suppress(AdminApiError):  # A rerun doesn't need the permission to look.
-        original = context.client.get(path_to("/perdure/invocations", invocation_id))
+    warnings = _preview_rerun(context, invocation_id, path, query)
+    for warning in warnings:
+        print_warning(warning)
+    if warnings and has_terminal():
+        confirm(f"Rerun {invocation_id} anyway?", yes)
     document = context.client.request("PATCH", path, query=query).document
-    if earlier := original.get("rerun_as"):
-        print_warning(f"{invocation_id} was already rerun as {earlier}, and is now running again")
+    for row in rows_of(document, "warnings"):
+        if row["reason"] not in warnings:
+            print_warning(str(row["reason"]))
     context.emit(document, lambda: click.echo(plain(document.get("new_invocation_id"))))
+
+
+def _preview_rerun(context: CliContext, id: str, path: str, query: dict[str, str]) -> list[str]:
+    """Returns the warnings about a rerun, or raises the error with which it would be refused."""
+    warnings: list[str] = []
+    with suppress(AdminApiError):  # A rerun doesn't need the permission to look.
+        if earlier := context.client.get(path_to("/perdure/invocations", id)).get("rerun_as"):
+            warnings.append(f"{id} was already rerun as {earlier}")
+    try:
+        document = context.client.get(f"{path}/preview", query)
+    except AdminApiError as error:
+        if error.status not in _NO_ROUTE:
+            raise
+        return warnings  # If the invocation is missing instead, the rerun reports that.
+    return [*warnings, *(str(row["reason"]) for row in rows_of(document, "warnings"))]
 
 
 def _act(

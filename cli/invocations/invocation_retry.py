@@ -12,6 +12,7 @@ from perdure.cli.invocations.invocation_selection import (
     Selection,
     dry_run_option,
     filters,
+    has_terminal,
     label_option,
     time_before,
 )
@@ -82,16 +83,17 @@ def retry(
     """Retry failed invocations on the latest code.
 
     With --from-failure, an invocation keeps its id and its recorded results, and a step without a
-    result runs again with the same idempotency key. However, a saga's block that has been
-    compensated runs again in full, with new idempotency keys and a new id. Use --dry-run to see
-    where that would happen.
+    result runs again with the same idempotency key, which a provider remembers only for a limited
+    time. A saga's block that has been compensated runs again in full, with new idempotency keys and
+    a new id. Use --dry-run to see the warnings about both.
 
     Without --from-failure, each invocation starts over, so completed steps run again with new
     idempotency keys.
 
     Pass invocation ids, or select invocations with the filter options. Each failure is retried at
     most once, so it is safe to run the command again. Work that is no longer wanted, or isn't safe
-    to repeat, is skipped and reported.
+    to repeat, is skipped and reported. With ids, the command asks for confirmation only if there
+    are warnings and it runs on a terminal.
     """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
@@ -110,20 +112,25 @@ def retry(
     chosen = [*dict.fromkeys(ids)]
     if not ids:
         chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
-        if chosen and not (dry_run or yes):
-            _preview_warnings(context, chosen, include, from_failure)
+    previewed: list[Document] = []
+    # A script that passes ids needs no --yes, and gets the warnings with the outcome.
+    if chosen and not (dry_run or yes) and (not ids or has_terminal()):
+        previewed = _preview_warnings(context, chosen, include, from_failure)
+        _show_notes([], previewed)
+        if previewed or not ids:
             confirm(_make_question(len(chosen), from_failure), yes=False)
-    _retry_and_report(context, chosen, include, dry_run, from_failure)
+    _retry_and_report(context, chosen, include, dry_run, from_failure, previewed)
 
 
 def _preview_warnings(
     context: CliContext, chosen: list[str], include: tuple[str, ...], from_failure: bool
-) -> None:
-    """Prints a retry's warnings while the user can still decline it."""
-    if supports(context, RETRY_FACTS):
-        path = _format_path(dry_run=True, from_failure=from_failure)
-        responses = _send_batches(context, path, chosen, include)
-        _show_notes([], [row for each in responses for row in rows_of(each, "warnings")])
+) -> list[Document]:
+    """Returns the warnings that a retry would report, without starting it."""
+    if not supports(context, RETRY_FACTS):
+        return []
+    path = _format_path(dry_run=True, from_failure=from_failure)
+    responses = _send_batches(context, path, chosen, include)
+    return [row for each in responses for row in rows_of(each, "warnings")]
 
 
 def _format_path(dry_run: bool, from_failure: bool) -> str:
@@ -131,9 +138,10 @@ def _format_path(dry_run: bool, from_failure: bool) -> str:
 
 
 def _make_question(count: int, from_failure: bool) -> str:
+    what, whose = ("1 invocation", "its") if count == 1 else (f"up to {count} invocations", "their")
     if from_failure:
-        return f"Continue up to {count} invocations from their failure?"
-    return f"{_REPEATS_STEPS}\nRetry up to {count} invocations from the start?"
+        return f"Continue {what} from {whose} failure?"
+    return f"{_REPEATS_STEPS}\nRetry {what} from the start?"
 
 
 def _retry_and_report(
@@ -142,6 +150,7 @@ def _retry_and_report(
     include: tuple[str, ...],
     dry_run: bool,
     from_failure: bool,
+    previewed: list[Document],
 ) -> None:
     path = _format_path(dry_run, from_failure)
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
@@ -169,7 +178,11 @@ def _retry_and_report(
             print_message(f"retry: {len(found['succeeded'])} of {len(chosen)} {outcome}")
         if (selected or found["succeeded"]) and not from_failure:
             print_message(_REPEATS_STEPS)
-        _show_notes(found["skipped"], found["warnings"])
+        shown = {(row["invocation_id"], row["reason"]) for row in previewed}
+        news = [
+            row for row in found["warnings"] if (row["invocation_id"], row["reason"]) not in shown
+        ]
+        _show_notes(found["skipped"], news)
         if unselected:
             print_message("Some calls are repeated only if you also retry their callers:")
             print_message(_format_command(unselected))

@@ -1,6 +1,7 @@
 """Selects invocations by ID or by filter, and applies bulk operations to them."""
 
 import re
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
@@ -214,6 +215,11 @@ def make_selection(
             "pass invocation ids, or select invocations with a filter such as --service"
         )
     return Selection(ids=ids, query=query)
+
+
+def has_terminal() -> bool:
+    """Returns whether a person can both see a question and answer it."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def report_left_out(context: CliContext, verb: str, selection: Selection) -> dict[str, int]:

@@ -10,7 +10,6 @@ from typing import (
     Any,
     TypeVar,
 )
-from urllib.parse import urlencode
 
 import msgspec
 
@@ -30,6 +29,7 @@ from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.check import Finding, describe
 from perdure.proto.frames import FrameReader, is_command
+from perdure.sdk.client.reruns import request_rerun
 from perdure.sdk.detectors import guard
 from perdure.sdk.errors import Failure, TerminalError, Unreachable
 from perdure.sdk.mistakes import log_warning
@@ -311,23 +311,24 @@ class EngineDriver:
         force: bool,
     ) -> RunT:
         """Reruns an invocation, and returns the result of ``make_run`` for the new run's ID."""
-        query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
-        path = f"/invocations/{run.id}/restart-as-new?{query}"
-        if interrupt:
-            path += "&interrupt=true"
-        if force:
-            path += "&force=true"
 
         async def call() -> RunT:
             # The new run may have the same ID, and may start before the response arrives.
             tries = self.tries.pop(run.id, None)
             try:
-                response = await self._engine.admin.request("PATCH", path, b"", {})
+                new_id = await request_rerun(
+                    self._engine.admin,
+                    run.id,
+                    from_step=from_step,
+                    interrupt=interrupt,
+                    force=force,
+                    may_repeat=True,
+                )
             except TerminalError:
                 if tries is not None:
                     self.tries[run.id] = tries
                 raise
-            again = make_run(msgspec.json.decode(response)["new_invocation_id"])
+            again = make_run(new_id)
             self._open_runs.append(again)
             return again
 

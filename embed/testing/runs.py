@@ -126,15 +126,16 @@ class Run(RunState[R]):
     def rerun(
         self, *, from_step: str | None = None, interrupt: bool = False, force: bool = False
     ) -> "Run[R]":
-        """Reruns the invocation and returns the new run.
+        """Reruns the invocation and returns the new run. Any warnings about it are logged first.
 
         Args:
             from_step: The name of the first step or call to run again. By default, everything runs
                 again.
             interrupt: If True, an unfinished invocation is stopped and rerun under its own ID, and
                 both runs get the new result. By default, the invocation must have completed.
-            force: If True, rerun even if a compensation has failed, or work that it reuses may be
-                undone or killed.
+            force: If True, rerun even if a compensation has failed, work that it reuses may be
+                undone or killed, or it would repeat an expired workflow or call with an
+                idempotency key.
         """
         self._check_thread("rerunning an invocation", "rerun(run)")
         make_run = partial(Run, self._driver, decode=self.decode)

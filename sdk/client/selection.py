@@ -99,7 +99,7 @@ class BulkResult(msgspec.Struct, frozen=True):
         failed: The number of invocations that couldn't be changed.
         failures: The errors, with one ``Refusal`` per reason.
         skips: Why invocations were skipped, with one ``RetryNote`` per reason.
-        warnings: The risks in the retries that were started.
+        warnings: The risks in the retries that were started, or that a dry run would start.
         has_more: Whether a dry run ran out of time, in which case the counts are lower bounds.
         callees: The number of failed calls that were continued along with their callers.
     """

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from perdure.core.limits import STREAM_POLL_MS
+from perdure.sdk.client.reruns import request_rerun
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.errors import Failure, TerminalError
 from perdure.sdk.options import Duration, to_seconds
@@ -80,10 +81,6 @@ class _Part(NamedTuple):
     next: str
     is_last: bool
     status: str
-
-
-class _Restarted(msgspec.Struct):
-    new_invocation_id: str
 
 
 class Handle(Generic[R]):
@@ -219,27 +216,28 @@ class Handle(Generic[R]):
     ) -> "Started[R]":
         """Reruns the invocation with the latest code, and returns the new run.
 
+        If the server warns that the rerun may repeat work, the client logs that first.
+
         Args:
             from_step: The name of the first step to run again. Earlier steps retain their results.
                 By default, all steps run again.
             interrupt: If True, an unfinished invocation is stopped without cleanup and rerun under
                 its own ID, so its callers receive the result of the new run. By default, the
                 invocation must have completed.
-            force: If True, rerun even if a compensation has failed, or work that it reuses may be
-                undone or killed.
+            force: If True, rerun even if a compensation has failed, work that it reuses may be
+                undone or killed, or it would repeat an expired workflow or call with an
+                idempotency key.
 
         Raises:
             TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),
                 or it hasn't started yet (``code`` 425).
         """
-        await self._origin[0]._check_release("rerun()")  # older servers could rerun every step
-        query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
-        if interrupt:
-            query += "&interrupt=true"
-        if force:
-            query += "&force=true"
-        content = await self._change(f"restart-as-new?{query}")
-        run: Started[R] = Started(msgspec.json.decode(content, type=_Restarted).new_invocation_id)
+        client, _ = self._origin
+        await client._check_release("rerun()")  # older servers could rerun every step
+        new_id = await request_rerun(
+            client._admin(), self.id, from_step=from_step, interrupt=interrupt, force=force
+        )
+        run: Started[R] = Started(new_id)
         run.__dict__["origin"] = self._origin
         return run
 

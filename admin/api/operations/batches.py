@@ -8,15 +8,25 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Annotated, Any
+from urllib.parse import urlencode
 
 import msgspec
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest
-from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
+from perdure.admin.api.http.job_registry import Note
+from perdure.admin.api.http.json_types import Given
+from perdure.admin.api.http.requests import (
+    Error,
+    Request,
+    Response,
+    json_response,
+    parse_invocation,
+)
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, choose
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.operations.actions import VERBS, act, resume, start
+from perdure.admin.api.reruns.rerun_routes import RerunPreview
 from perdure.admin.api.reruns.starting import prepare_restart, start_rerun
 from perdure.core.errors import BadRequest, NotImplementedHere, PerdureError, Unprocessable
 from perdure.core.ids import (
@@ -30,6 +40,7 @@ from perdure.core.limits import BATCH_INVOCATIONS_MAX
 from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.commands import SignalOnce
 from perdure.node.access.caller import Caller
+from perdure.node.access.caller_message import to_message
 from perdure.node.access.permissions import Permission
 from perdure.node.ingress.awakeables import make_signal, signal_key_digest
 
@@ -70,11 +81,21 @@ class RestartedInvocation(msgspec.Struct):
     new_invocation_id: str
 
 
+class RetryWarning(msgspec.Struct):
+    """A risk in retrying or restarting an invocation."""
+
+    invocation_id: str
+    target: str
+    reason: str
+    code: str
+
+
 class BatchRestarts(msgspec.Struct):
-    """The result of a batch restart, including the IDs of the new invocations."""
+    """The result of a batch restart, including the IDs of the new invocations and any warnings."""
 
     succeeded: list[RestartedInvocation]
     failed: list[FailedInvocation]
+    warnings: Given[list[RetryWarning]] = msgspec.UNSET
 
 
 Outcome = BatchOutcome | BatchRestarts
@@ -143,7 +164,7 @@ async def apply_verb(
     deployment: str | None,
     targets: Sequence[InvocationId],
     viewer: Caller | None,
-) -> BatchOutcome:
+) -> Outcome:
     """Applies the operation ``verb``, such as ``cancel``, to each invocation independently.
 
     ``viewer`` limits which invocations may be changed (see ``acting_viewer``). Any others are
@@ -163,13 +184,12 @@ async def apply_verb(
                 FailedInvocation(unknown_id, f"there is no invocation {unknown_id}")
             )
         return outcome
+    warnings: list[RetryWarning] = []
 
     async def apply(target: InvocationId) -> object:
         text = format_invocation_id(target)
         if verb == _RESTART:
-            prepared = await prepare_restart(context, target, 0, chosen)
-            fresh = await start_rerun(context, prepared.command)
-            return RestartedInvocation(text, format_invocation_id(fresh))
+            return await _restart(context, target, chosen, warnings)
         if verb == _RESUME:
             await resume(context, target, chosen)
         elif verb == _START:
@@ -185,7 +205,66 @@ async def apply_verb(
     forwarded = (_forward(context, each, verb, ids, deployment) for each, ids in remote.items())
     outcomes: list[Outcome] = await asyncio.gather(_apply_each(local, apply), *forwarded)
     done: list[Any] = [*chain.from_iterable(outcome.succeeded for outcome in outcomes)]
-    return BatchOutcome(done, [*chain.from_iterable(outcome.failed for outcome in outcomes)])
+    failed = [*chain.from_iterable(outcome.failed for outcome in outcomes)]
+    if verb != _RESTART:
+        return BatchOutcome(done, failed)
+    warnings += chain.from_iterable(map(_list_warnings, outcomes))
+    return BatchRestarts(done, failed, warnings or msgspec.UNSET)
+
+
+def to_notes(outcome: Outcome) -> list[Note]:
+    """Returns a batch's failures and warnings in the form that a job reports."""
+    return [
+        *(Note(each.invocation_id, "failed", each.error) for each in outcome.failed),
+        *(
+            Note(each.invocation_id, "warning", each.reason, each.code)
+            for each in _list_warnings(outcome)
+        ),
+    ]
+
+
+async def preview_restarts(
+    context: Context, caller: Caller, deployment: str | None, ids: Sequence[str]
+) -> list[Note]:
+    """Returns the failures and warnings that restarting ``ids`` would report."""
+    query = urlencode({"deployment": choose(deployment, LATEST)})
+
+    async def preview(id: str) -> list[Note]:
+        key = partition_key_of(parse_invocation(id))
+        partition = partition_of(key, context.gateway.partition_count)
+        path = f"/invocations/{id}/{_RESTART}/preview?{query}"
+        try:
+            response = await context.forwarder.forward(
+                ForwardRequest(partition, "GET", path, caller=to_message(caller))
+            )
+        except NotImplementedHere:  # A leader from before 0.13.0 has no warnings.
+            return []
+        except PerdureError as error:
+            return [Note(id, "failed", str(error))]
+        if response.status != 200:
+            return [Note(id, "failed", msgspec.json.decode(response.body, type=Error).message)]
+        risks = msgspec.json.decode(response.body, type=RerunPreview).warnings
+        return [Note(id, "warning", each.reason, each.code) for each in risks]
+
+    return [*chain.from_iterable(await asyncio.gather(*map(preview, ids)))]
+
+
+async def _restart(
+    context: Context, target: InvocationId, deployment: str, warnings: list[RetryWarning]
+) -> RestartedInvocation:
+    """Restarts an invocation, and adds its risks to ``warnings``."""
+    text = format_invocation_id(target)
+    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    prepared = await prepare_restart(context, target, 0, deployment)
+    assert row is not None, "a missing invocation is refused"
+    fresh = await start_rerun(context, prepared.command)
+    name = row.spec.target.text()
+    warnings += (RetryWarning(text, name, each.reason, each.code) for each in prepared.warnings)
+    return RestartedInvocation(text, format_invocation_id(fresh))
+
+
+def _list_warnings(outcome: Outcome) -> list[RetryWarning]:
+    return (outcome.warnings or []) if isinstance(outcome, BatchRestarts) else []
 
 
 def parse_targets(body: InvocationBatch) -> list[InvocationId]:

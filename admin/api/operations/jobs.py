@@ -53,7 +53,9 @@ from perdure.admin.api.invocations.listing import (
 from perdure.admin.api.operations.batches import (
     acting_viewer,
     apply_verb,
+    preview_restarts,
     send_signal,
+    to_notes,
     warn_about_deployment,
 )
 from perdure.admin.api.operations.unstarted_promises import purge_selected
@@ -229,7 +231,7 @@ async def create_job(context: Context, request: Request) -> Response:
         require_any_target(request.caller, Permission.COMPLETE)
         viewer = acting_viewer(request.caller, Permission.COMPLETE)
     preview = await _preview(context, body, query, viewer)
-    if body.dry_run and body.verb not in RETRY_VERBS:
+    if body.dry_run and body.verb not in (*RETRY_VERBS, "restart-as-new"):
         return json_response(200, preview)
     if body.verb == "purge":
         await purge_selected(context, request.caller, body.filter)
@@ -256,10 +258,12 @@ async def create_job(context: Context, request: Request) -> Response:
     apply: Apply = partial(_apply, context, body, viewer)
     if body.verb in RETRY_VERBS:
         retry = _make_retry(context, body, read, viewer)
-        if body.dry_run:
-            preview.retry = await _forecast(status, read, retry.apply)
-            return json_response(200, preview)
-        read, apply = retry.read, retry.apply
+        read, apply = (read if body.dry_run else retry.read), retry.apply
+    elif body.dry_run:
+        apply = partial(preview_restarts, context, request.caller, body.deployment)
+    if body.dry_run:
+        preview.retry = await _forecast(status, read, apply)
+        return json_response(200, preview)
     job = Job(
         status,
         read,
@@ -454,10 +458,8 @@ async def _apply(
     targets = [parse_invocation(id) for id in ids]
     if (signal := body.signal) is not None:  # the IDs were already filtered for the viewer
         key = signal.idempotency_key
-        outcome = await send_signal(context, signal.name, signal.value, key, targets)
-    else:
-        outcome = await apply_verb(context, body.verb, body.deployment, targets, viewer)
-    return [Note(each.invocation_id, "failed", each.error) for each in outcome.failed]
+        return to_notes(await send_signal(context, signal.name, signal.value, key, targets))
+    return to_notes(await apply_verb(context, body.verb, body.deployment, targets, viewer))
 
 
 def _retry_filter(body: JobRequest) -> dict[str, str]:

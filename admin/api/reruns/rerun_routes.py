@@ -1,4 +1,6 @@
-"""The endpoint that reruns a single invocation."""
+"""The endpoints that rerun a single invocation, and preview its rerun."""
+
+from functools import partial
 
 import msgspec
 
@@ -10,6 +12,7 @@ from perdure.admin.api.http.requests import (
     parse_invocation,
 )
 from perdure.admin.api.invocations.deployment_choice import DEPLOYMENT, KEEP, LATEST, choose
+from perdure.admin.api.reruns.retry_messages import Risk
 from perdure.admin.api.reruns.starting import Prepared, prepare_rerun, prepare_restart, start_rerun
 from perdure.core.errors import (
     BadRequest,
@@ -43,29 +46,46 @@ INTERRUPT = parameters.flag(
 )
 FORCE = parameters.flag(
     "force",
-    "Rerun even if a compensation has failed, or if the rerun would rely on work that may have "
-    "been undone or killed.",
+    "Rerun even if a compensation has failed, if the rerun would rely on work that may have been "
+    "undone or killed, or if it would repeat an expired workflow or call with an idempotency key.",
 )
 
 
-class Restarted(msgspec.Struct):
-    """The ID of the invocation created by a restart."""
+class Restarted(msgspec.Struct, omit_defaults=True):
+    """The ID of the invocation created by a restart, and any warnings about the restart."""
 
     new_invocation_id: str
+    warnings: list[Risk] = []
 
 
-@ROUTES.add(
-    "PATCH",
-    "/invocations/{id}/restart-as-new",
+class RerunPreview(msgspec.Struct):
+    """The risks in a rerun that would be accepted."""
+
+    warnings: list[Risk]
+
+
+_add_route = partial(
+    ROUTES.add,
     permission=Permission.ACT,
     routing=by_invocation,
     query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT, FORCE),
     errors=(400, 404, 409, 410, 422, 425, 501, 503),
 )
+
+
+@_add_route("PATCH", "/invocations/{id}/restart-as-new")
 async def restart_invocation(context: Context, request: Request) -> Restarted:
     """Rerun a completed invocation as a new invocation, from a step or journal index."""
     prepared = await _prepare(context, request)
-    return Restarted(format_invocation_id(await start_rerun(context, prepared.command)))
+    new_id = await start_rerun(context, prepared.command)
+    return Restarted(format_invocation_id(new_id), prepared.warnings)
+
+
+# This is a route rather than an option, which an older node would ignore and start the rerun.
+@_add_route("GET", "/invocations/{id}/restart-as-new/preview")
+async def preview_restart(context: Context, request: Request) -> RerunPreview:
+    """Check a rerun without starting it, and return its warnings or the error that refuses it."""
+    return RerunPreview((await _prepare(context, request)).warnings)
 
 
 async def _prepare(context: Context, request: Request) -> Prepared:

@@ -61,8 +61,12 @@ def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAd
     assert f"retry inv_1 --include superseded --admin-url {admin.url} --dry-run" in done.err
 
 
-def test_rerun_passes_force_to_the_node(terminal: Terminal, admin: FakeAdminServer) -> None:
+@pytest.mark.parametrize("status", [404, 501])
+def test_rerun_passes_force_to_a_node_without_previews(
+    terminal: Terminal, admin: FakeAdminServer, status: int
+) -> None:
     path = "/invocations/inv_1/restart-as-new?from_entry=0&force=true"
+    admin.documents["GET", path.replace("?", "/preview?")] = (status, {"message": "no such route"})
     admin.documents["GET", "/perdure/invocations/inv_1"] = (403, {"message": "forbidden"})
     admin.documents["PATCH", path] = (200, {"new_invocation_id": "inv_2"})
     done = terminal.type("invocations", "rerun", "inv_1", "--force", "--admin-url", admin.url)

@@ -3,11 +3,13 @@
 import json
 import re
 import shlex
+import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.request import urlopen
 
 import pytest
+from tests.cli.pseudo_terminal import type_at_terminal
 from tests.cli.terminal import Done, Terminal
 from tests.support.polling import wait_for
 
@@ -186,7 +188,51 @@ def test_describe_and_watch_show_the_first_failure(operator: Operator) -> None:
 def test_saga_that_runs_again_is_announced(operator: Operator, handler: Callable) -> None:
     id = operator.run_during_outage(handler)
     for words in (("--dry-run",), ()):
-        assert "a saga's block runs again" in operator.retry(id, "--from-failure", *words).err
+        done = operator.retry(id, "--from-failure", *words)
+        assert (done.code, done.err.count("a saga's block runs again")) == (0, 1)
+
+
+def test_retry_by_id_warns_and_asks_on_a_terminal(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice_in_saga)
+    command = ("invocations", "retry", id, "--from-failure", "--admin-url", operator.admin_url)
+    code, screen = type_at_terminal(*command, answer="n")
+    assert screen.index("a saga's block runs again") < screen.index("Continue 1 invocation")
+    assert code != 0 and "rerun_as" not in operator.get(f"invocations/{id}")
+    code, screen = type_at_terminal(*command, answer="y")
+    assert (code, screen.count("a saga's block runs again")) == (0, 1)
+    assert "1 of 1 continued" in screen
+
+
+@pytest.mark.parametrize(
+    ("handler", "words", "redirections"),
+    [
+        (send_receipt, (), {}),
+        (invoice_in_saga, ("--yes",), {}),
+        (invoice_in_saga, (), {"stdin": subprocess.DEVNULL}),
+        (invoice_in_saga, (), {"stderr": subprocess.DEVNULL}),
+    ],
+    ids=["no warning", "yes", "no keyboard", "no screen"],
+)
+def test_retry_by_id_does_not_ask_otherwise(
+    operator: Operator, handler: Callable, words: tuple[str, ...], redirections: dict[str, int]
+) -> None:
+    id = operator.run_during_outage(handler)
+    command = ("invocations", "retry", id, "--from-failure", "--admin-url", operator.admin_url)
+    assert type_at_terminal(*command, *words, answer="n", **redirections)[0] == 0
+    operator.wait_until_idle()
+    assert [*operator.client.list(handler=handler, status="succeeded")]
+
+
+def test_second_rerun_asks_only_on_a_terminal(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice)
+    command = ("invocations", "rerun", id, "--admin-url", operator.admin_url)
+    assert type_at_terminal(*command, answer="n")[0] == 0
+    code, screen = type_at_terminal(*command, answer="n")
+    assert screen.index("was already rerun") < screen.index("anyway?")
+    assert code != 0 and operator.count_paid_invoices() == 1
+    assert type_at_terminal(*command, "--yes", answer="n")[0] == 0
+    done = operator.terminal.type(*command)
+    assert (done.code, done.err.count("warning:"), operator.count_paid_invoices()) == (0, 1, 3)
 
 
 def test_describe_follows_a_saga_to_its_new_id(operator: Operator) -> None:

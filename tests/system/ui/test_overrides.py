@@ -37,7 +37,7 @@ def test_refused_rerun_can_be_forced(visitor, running):
     page = _open_failed_sale(visitor, running, can_refund=False)
     override = page.get_by_role("button", name="Rerun anyway")
     assert override.count() == 0
-    _start_over(page)
+    page.get_by_role("button", name="Start over").click()
     override.click()
     assert "hasn't been undone" in page.get_by_role("dialog").inner_text()
     page.get_by_role("button", name="Force rerun").click()
@@ -55,7 +55,7 @@ def test_second_rerun_asks_and_links_to_the_first(visitor, running):
     _start_over(page)
     page.get_by_role("link", name="Started over").wait_for()
     first = running.admin("GET", original)["rerun_as"]
-    page.get_by_role("button", name="ship").click()
+    page.get_by_role("button", name="charge").click()
     for button in (rerun, page.get_by_role("button", name="Rerun from here")):
         button.click()
         assert f"already rerun as {first}" in dialog.inner_text()
@@ -76,7 +76,6 @@ def test_rerun_into_a_compensated_block_cannot_be_forced(visitor, running):
     page = _open_failed_sale(visitor, running, can_refund=True)
     page.get_by_role("button", name="ship").click()
     page.get_by_role("button", name="Rerun from here").click()
-    page.get_by_role("dialog").get_by_role("button", name="Rerun").click()
     page.locator(".outcome.bad").wait_for()
     assert page.get_by_role("button", name="Rerun anyway").count() == 0
     _expect_one_refusal(visitor)

@@ -108,6 +108,9 @@ def test_restarted_saga_is_announced_and_linked(
     (tmp_path / "repaired").touch()
     page = visitor.open(f"invocations/{id}")
     page.get_by_role("button", name="Continue from failure").click()
+    page.get_by_role("dialog").get_by_text("1 with a warning").wait_for()
+    page.screenshot(path=PICTURES / "recovery-warning.png")
+    assert page.locator("dialog button.main").count() == 0
     confirm(page, "1 with a warning: a saga's block runs again")
     (rerun,) = wait_until_listed(running, "result=succeeded", 1)
     page.locator(".outcome").get_by_role("link").click()

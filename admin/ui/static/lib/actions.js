@@ -1,9 +1,9 @@
 // The actions available for an invocation, with their labels, requests and confirmation prompts.
 
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, heading?: string, button?: string, reason?: string, rerunAs?: string }} Action  `root` is the request's path prefix.
+ *   question?: string, heading?: string, button?: string, reason?: string, rerunAs?: string, warnings?: string[] }} Action  `root` is the request's path prefix.
  *   `question`, `heading` and `button` make up the confirmation dialog, which also quotes the `reason` for an overridden refusal
- *   and links to `rerunAs`, the ID of an earlier rerun. */
+ *   and links to `rerunAs`, the ID of an earlier rerun. `warnings` come from the rerun's preview. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
 const REPEATS = "Completed steps and calls run again with new idempotency keys, so a payment or an email can be repeated.";
@@ -21,8 +21,8 @@ export const ACTIONS = {
   pause: { verb: "pause", title: "Pause", done: "Paused" },
   continue: {
     ...{ verb: "continue", title: "Continue from failure", done: "Continued", isMain: true, button: "Continue" },
-    question: "An invocation keeps its ID and its recorded results, and a failed step runs again with the same idempotency key, on the latest version. "
-      + "However, a saga's block that has been compensated runs again in full.",
+    question: "An invocation keeps its ID and its recorded results, and a failed step runs again on the latest version. "
+      + "The step keeps its idempotency key, but a provider that has forgotten the key will repeat the work. A saga's block that has been compensated runs again in full.",
   },
   "start-over": {
     ...{ verb: "restart-as-new", query: { from_entry: "0" }, title: "Start over", done: "Started over", isDanger: true, button: "Start over" },

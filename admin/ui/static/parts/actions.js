@@ -3,7 +3,7 @@
 import { useRef, useState } from "../vendor/libraries.js";
 import { ACTIONS, overrideFor } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
-import { get, patch, path } from "./api.js";
+import { ApiError, get, patch, path } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html, lazy } from "./html.js";
 import { address } from "./place.js";
@@ -11,6 +11,8 @@ import { may, session } from "./session.js";
 
 const Bulk = lazy(() => import("./bulk.js"), "Bulk");
 const JOB_POLL_MS = 300;
+// How a node, or the leader to which it forwards a request, reports a route that it lacks.
+const NO_ROUTE = [404, 501];
 
 /** @typedef {import("../lib/actions.js").Action} Action */
 /** @typedef {{ text: string, tone: string, link?: string, code?: string, override?: Action | null }} Outcome  `code` is an error code. */
@@ -32,8 +34,9 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
       isChecking.current = true;
       try {
         // The page may not have refreshed since the last rerun.
-        const rerunAs = (await get(path`perdure/invocations/${id}?last=1`)).rerun_as;
-        if (rerunAs) return ask({ question: "All steps run again.", button: action.title, ...action, rerunAs });
+        const [{ rerun_as: rerunAs }, warnings] = await Promise.all([get(path`perdure/invocations/${id}?last=1`), previewRerun(action)]);
+        const isDanger = action.isDanger || warnings.length > 0;
+        if (rerunAs || warnings.length > 0) return ask({ question: "All steps run again.", button: action.title, ...action, rerunAs, warnings, isDanger });
       } catch (error) {
         return showError(action, error);
       } finally {
@@ -43,10 +46,24 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
     return action.question ? ask(action) : act(action);
   }
 
+  /** @param {Action} action */
+  const queryOf = (action) => new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
+
+  /** Returns a rerun's warnings, or throws the error with which it would be refused. @param {Action} action @returns {Promise<string[]>} */
+  async function previewRerun(action) {
+    try {
+      const { warnings } = await get(`${path`invocations/${id}/${action.verb}/preview`}?${queryOf(action)}`);
+      return warnings.map((/** @type {{ reason: string }} */ each) => each.reason);
+    } catch (error) {
+      if (error instanceof ApiError && NO_ROUTE.includes(error.status)) return [];
+      throw error;
+    }
+  }
+
   /** @param {Action} action @param {unknown} error */
   function showError(action, error) {
     const { message, code } = /** @type {Error & { code?: string }} */ (error);
-    setOutcome({ text: message, tone: "bad", code, override: overrideFor(action, message) });
+    setOutcome({ text: message, tone: "bad", code, override: overrideFor({ ...action, rerunAs: undefined, warnings: undefined }, message) });
   }
 
   /** @param {Action} action */
@@ -54,8 +71,7 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
     ask(null);
     setBusy(action.title);
     try {
-      const query = new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
-      const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${query}`);
+      const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${queryOf(action)}`);
       const rerun = value?.new_invocation_id;
       const link = rerun && rerun !== id ? address(["invocations", rerun]) : undefined;
       setOutcome({ text: isDone ? action.done : `${action.title}: request accepted`, tone: "good", link });
@@ -101,6 +117,7 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
     ${asked && asked !== ACTIONS.continue && html`<${Dialog} title=${asked.heading ?? `${asked.title} this invocation?`} onClose=${() => ask(null)}>
       ${asked.reason && html`<pre tabindex="0">${asked.reason.split("\n").map(visible).join("\n")}</pre>`}
       ${asked.rerunAs && html`<p class="message" role="alert">This invocation was already rerun as <a href=${address(["invocations", asked.rerunAs])}>${asked.rerunAs}</a>.</p>`}
+      ${asked.warnings?.map((reason) => html`<p class="message" role="alert">Warning: ${reason}</p>`)}
       <p>${asked.question}</p>
       ${word && html`<label class="field">Type ${word} to confirm<input type="text" autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value.trim())} /></label>`}
       <div class="dialog-buttons">

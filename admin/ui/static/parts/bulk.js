@@ -15,6 +15,7 @@ const TYPED_FROM = 100;
 const FORECASTS = { skips: "will be skipped", failures: "will be rejected", warnings: "with a warning" };
 /** What each kind of retry does, for its forecast. @type {Record<string, string>} */
 const RETRIES = { continue: "will continue", retry: "will start over" };
+const OUTCOMES = /** @type {Record<string, string>} */ ({ ...RETRIES, "restart-as-new": "will be rerun" });
 const VERBS = ["resume", "pause", "start", "continue", "retry", "restart-as-new", "cancel", "kill", "purge"];
 
 /** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, include?: string[], isSingle?: boolean, onStart?: (id: string) => void, onClose: () => void }} props
@@ -65,9 +66,10 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
   const isTyped = mayMatch && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
   const forecast = preview?.retry;
+  const hasWarnings = forecast?.warnings.length > 0;
   const affected = forecast && !forecast.has_more ? forecast.done : preview?.count;
   // A retry can have work to do although it starts no invocation, such as repeating a compensation.
-  const isPointless = affected === 0 && !preview.has_more && !forecast?.warnings.length;
+  const isPointless = affected === 0 && !preview.has_more && !hasWarnings;
   return html`<${Dialog} title=${isSingle ? `${title}?` : "Bulk action"} onClose=${onClose}>
     <form onSubmit=${submit}>
       ${!isSingle && html`<label class="field">Action
@@ -83,8 +85,8 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
         <ul class="plain">${preview.services.map((/** @type {any} */ each) => html`<li class="muted">${each.service} <span class="number">${grouped(each.count)}</span></li>`)}</ul>
         ${(selection.ids || !forecast) && preview.skips?.map((/** @type {any} */ each) => html`<p class="muted">${grouped(each.count)} will be skipped: ${each.reason}.</p>`)}
         ${forecast && html`<ul class="plain" aria-label="Forecast">
-          <li>${grouped(forecast.done)}${forecast.has_more ? " or more" : ""} ${RETRIES[verb]}${forecast.callees ? `, along with ${counted(forecast.callees, "failed call")}` : ""}.</li>
-          ${Object.entries(FORECASTS).map(([name, words]) => forecast[name].map((/** @type {any} */ each) => html`<li class=${name === "warnings" ? "" : "muted"}>
+          <li>${grouped(forecast.done)}${forecast.has_more ? " or more" : ""} ${OUTCOMES[verb]}${forecast.callees ? `, along with ${counted(forecast.callees, "failed call")}` : ""}.</li>
+          ${Object.entries(FORECASTS).map(([name, words]) => forecast[name].map((/** @type {any} */ each) => html`<li class=${name === "warnings" ? "message" : "muted"}>
             ${grouped(each.count)} ${words}: ${each.reason}<${LeftTo} note=${each} />
             ${each.include && html`<p><button type="button" onClick=${() => setIncluded([...included, each.include])}>Include anyway</button></p>`}</li>`))}
         </ul>`}
@@ -95,7 +97,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", include = 
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <div class="dialog-buttons">
         <button type="button" onClick=${onClose}>Back</button>
-        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || isPointless || (isTyped && typed !== number)}>
+        <button type="submit" class=${isDanger || hasWarnings ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || isPointless || (isTyped && typed !== number)}>
           ${verb === "continue" ? JOB_ACTIONS.continue.button : title}${affected && !isSingle ? ` ${grouped(affected)}${preview.has_more ? "+" : ""}` : ""}
         </button>
       </div>
