@@ -257,7 +257,7 @@ def test_starting_over_warns_that_an_object_may_have_had_newer_calls(durable, da
     start(durable, LateAccount("a").change, "card", days=days)
     outages.clear()
     warnings = [each["code"] for each in retry(durable, from_failure=from_failure)["warnings"]]
-    assert warnings == (["newer_calls"] if days and not from_failure else [])
+    assert warnings == (["old_key" if from_failure else "newer_calls"] if days else [])
     assert done == ["card"]
 
 

@@ -62,6 +62,7 @@ from perdure.admin.api.operations.unstarted_promises import purge_selected
 from perdure.admin.api.reruns.bulk_retry import BulkRetry, check_supported
 from perdure.admin.api.reruns.retry_decision import Includable
 from perdure.admin.api.reruns.retry_jobs import RetryJob
+from perdure.admin.api.reruns.risks import explain_unchecked
 from perdure.admin.invocation_status import STATUSES
 from perdure.core.entropy import ulid
 from perdure.core.errors import BadRequest, NotFound
@@ -129,7 +130,11 @@ class ServiceCount(msgspec.Struct):
 
 
 class RetryForecast(msgspec.Struct, kw_only=True):
-    """What a retry job would report. `has_more` is true if time ran out before all were checked."""
+    """What a retry job would report.
+
+    `has_more` is true if time ran out before all were checked. The warning `unchecked` then counts
+    the rest, or as many of them as are known.
+    """
 
     done: Count
     skipped: Count
@@ -504,6 +509,10 @@ async def _forecast(status: JobStatus, read: ReadPage, apply: Apply) -> RetryFor
         batch, ids = ids[:JOB_INVOCATIONS_PER_STEP], ids[JOB_INVOCATIONS_PER_STEP:]
         record_batch(status, len(batch), await apply(batch))
     status.has_more = bool(ids) or cursor is not None
+    if status.has_more:
+        count = max(status.total - status.done - status.skipped - status.failed, len(ids))
+        reason = explain_unchecked(from_failure=status.verb == "continue")
+        status.warnings.append(JobNote(code="unchecked", reason=reason, count=count))
     return msgspec.convert(status, RetryForecast, from_attributes=True)
 
 

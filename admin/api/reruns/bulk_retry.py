@@ -6,7 +6,7 @@ again. Nothing here is stored: after a crash, another bulk retry picks up the re
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -17,12 +17,13 @@ from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.listing import read_by_id
 from perdure.admin.api.reruns.retries import submit
 from perdure.admin.api.reruns.retry_decision import Includable
-from perdure.admin.api.reruns.retry_messages import RetryOptions, RetryVerdict
+from perdure.admin.api.reruns.retry_messages import RetryOptions, RetryVerdict, Risk
 from perdure.admin.api.reruns.retry_order import (
     RetryPosition,
     read_positions,
     split_into_rounds,
 )
+from perdure.admin.api.reruns.risks import DROPS_DEADLINE, merge_risks
 from perdure.admin.api.reruns.safety.compensations import Cleanup
 from perdure.admin.api.reruns.safety.started_steps import uses_at_most_once
 from perdure.admin.api.reruns.safety.unreported_sagas import read_saga_handlers
@@ -71,6 +72,11 @@ class BulkRetry:
         self._deadline = 0.0
         # The compensations that have had their one retry, as ``(origin_id, is_saga)``.
         self._tried: set[tuple[str, bool]] = set()
+        # The risks of those that have any, and the same risks by the invocation that needed them.
+        self._cleanup_risks: dict[tuple[str, bool], tuple[Risk, ...]] = {}
+        self._inherited_risks: dict[str, tuple[Risk, ...]] = {}
+        # The warnings that have named a step so far.
+        self._named_risks: set[Risk] = set()
         # Maps each invocation that was rerun from a compensation to that rerun.
         self._resumed: dict[str, str] = {}
         # Why sagas couldn't be resumed, by invocation.
@@ -127,10 +133,23 @@ class BulkRetry:
                 else:
                     locks[each.id] = each.lock
             for verdict in await self._retry([*locks], options):
-                verdicts.append(verdict)
+                verdicts.append(self._add_risks(verdict))
                 if verdict.skip == "compensating" and locks[verdict.id]:
                     self._held_locks.add(locks[verdict.id])
         return verdicts
+
+    def _add_risks(self, verdict: RetryVerdict) -> RetryVerdict:
+        """Adds the risks of an invocation's compensations, and limits the report's step names."""
+        inherited = self._inherited_risks.pop(verdict.id, ())
+        # Resuming a saga drops its deadline, which matters only if more than its cleanup runs.
+        deadlines = [each for each in inherited if each.code == DROPS_DEADLINE]
+        others = [each for each in inherited if each.code != DROPS_DEADLINE]
+        own = () if verdict.skip else (*verdict.risks, *deadlines)
+        return replace(
+            verdict,
+            compensation_risks=merge_risks(others, self._named_risks),
+            risks=merge_risks(own, self._named_risks),
+        )
 
     def _leave_to_caller(self, id: str) -> RetryVerdict:
         """Skips a child that would go first in a retry from the start, but continues on request."""
@@ -149,6 +168,10 @@ class BulkRetry:
         while pending := [id for id in dict.fromkeys(pending) if id not in self._callers]:
             await self._check_callers(pending)
             pending = [above for id in pending for above in self._callers[id] or ()]
+        for id, caller in callers.items():  # The report may not include those callers.
+            above = self._walk_up(caller)
+            risks = (risk for each in above for risk in self._inherited_risks.get(each, ()))
+            self._inherit(id, [each for each in risks if each.code != DROPS_DEADLINE])
         return tuple(id for id, caller in callers.items() if self._is_skipped(caller))
 
     async def _check_callers(self, ids: list[str]) -> None:
@@ -169,28 +192,26 @@ class BulkRetry:
                 self._continued_by |= dict.fromkeys(verdict.callee_ids, id)
 
     def _is_skipped(self, caller_id: str) -> bool:
+        return any(self._callers[id] is None for id in self._walk_up(caller_id))
+
+    def _walk_up(self, caller_id: str) -> Iterator[str]:
+        """Yields a checked caller, and all invocations on which its retry depends."""
         pending, seen = [caller_id], {caller_id}
         while pending:
-            if (above := self._callers[pending.pop()]) is None:
-                return True
+            yield (current := pending.pop())
+            above = self._callers[current] or ()
             pending += (id for id in above if id not in seen)
             seen.update(above)
-        return False
 
     async def _retry(self, ids: list[str], options: RetryOptions) -> list[RetryVerdict]:
         """Retries invocations that don't depend on each other, each after its compensations."""
         latest = await self._submit(ids, options)
         if self._options.dry_run:
+            await self._compensate(latest)
             return latest
         verdicts = {each.id: each for each in latest}
         backoff = Backoff(_POLL_MS_MIN, _POLL_MS_MAX)
         while True:
-            due = {
-                each: None
-                for verdict in latest
-                for each in verdict.due
-                if not self._was_tried(each)
-            }
             for verdict in latest:
                 if verdict.due and verdict.skip is None:  # A check assumes that they will succeed.
                     verdict.skip = "compensating"
@@ -201,7 +222,7 @@ class BulkRetry:
                     verdict.refusal = next(filter(None, refusals), "")
             started = (verdict for verdict in latest if verdict.run_id)
             self._tried.update((verdict.origin_id, False) for verdict in started)
-            await self._compensate([each for each in due if not self._was_tried(each)])
+            await self._compensate(latest)
             waiting = [verdict.id for verdict in latest if verdict.skip == "compensating"]
             if not waiting or asyncio.get_running_loop().time() >= self._deadline:
                 return [*verdicts.values()]
@@ -212,22 +233,45 @@ class BulkRetry:
     def _was_tried(self, cleanup: Cleanup) -> bool:
         return (cleanup.origin_id, cleanup.is_saga) in self._tried
 
-    async def _compensate(self, due: list[Cleanup]) -> None:
+    async def _compensate(self, verdicts: list[RetryVerdict]) -> None:
+        """Starts or, in a dry run, checks the compensations that are due, and notes their risks."""
+        due = dict.fromkeys(each for verdict in verdicts for each in verdict.due)
+        if untried := [each for each in due if not self._was_tried(each)]:
+            await self._start_cleanups(untried)
+        for verdict in verdicts:
+            keys = ((each.origin_id, each.is_saga) for each in verdict.due)
+            self._inherit(verdict.id, [r for key in keys for r in self._cleanup_risks.get(key, ())])
+
+    def _inherit(self, id: str, risks: list[Risk]) -> None:
+        if risks:
+            self._inherited_risks[id] = merge_risks((*self._inherited_risks.get(id, ()), *risks))
+
+    async def _start_cleanups(self, due: list[Cleanup]) -> None:
         """Starts compensations. One that can't be started stays due, which blocks its caller."""
         self._tried.update((each.origin_id, each.is_saga) for each in due)
         if self._viewer is not None:
             ids = [parse_invocation(each.id) for each in due]
             permitted, _ = await read_by_id(self._context, ids, self._viewer)
             due = [each for each in due if each.id in permitted]
-        sagas = [each.id for each in due if each.is_saga]
+        sagas = {each.id: each for each in due if each.is_saga}
+        if self._options.dry_run and not self.is_from_failure:
+            sagas = {}  # Their steps get new keys, so there is nothing to check.
         for verdict in await submit(self._context, sagas, replace(self._options, resumes=True)):
-            self._started.update(verdict.callee_ids)
+            self._note_risks(sagas[verdict.id], verdict)
+            if not self._options.dry_run:
+                self._started.update(verdict.callee_ids)
             if verdict.run_id:
                 self._resumed[verdict.id] = verdict.run_id
             elif verdict.error:
                 self._refusals[verdict.id] = verdict.error
-        if calls := [each.id for each in due if not each.is_saga]:
-            await self._retry(calls, self._options)
+        if calls := {each.id: each for each in due if not each.is_saga}:
+            for verdict in await self._retry([*calls], self._options):
+                self._note_risks(calls[verdict.id], verdict)
+
+    def _note_risks(self, cleanup: Cleanup, verdict: RetryVerdict) -> None:
+        own = () if verdict.skip else verdict.risks
+        if risks := (*self._inherited_risks.get(verdict.id, ()), *own):
+            self._cleanup_risks[cleanup.origin_id, cleanup.is_saga] = risks
 
     async def _submit(self, ids: list[str], options: RetryOptions) -> list[RetryVerdict]:
         """Submits invocations or, for those whose sagas were resumed, the resulting reruns."""

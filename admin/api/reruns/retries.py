@@ -27,6 +27,7 @@ from perdure.admin.api.reruns.retry_messages import (
     with_run,
 )
 from perdure.admin.api.reruns.retry_order import has_newer_success
+from perdure.admin.api.reruns.risks import find_dropped_deadline
 from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     SagaState,
@@ -222,6 +223,7 @@ async def _start(
     context: Context, retry: Retry, verdict: RetryVerdict, options: RetryOptions
 ) -> RetryVerdict:
     """Starts a retry or, in a dry run, only checks it."""
+    verdict = replace(verdict, risks=(*verdict.risks, *find_dropped_deadline(retry.row.spec)))
     if options.dry_run:
         await prepare_retry(context, retry)
         return verdict
@@ -301,7 +303,8 @@ async def _resume(
             # A key depends on a step's position, which changes once the first one succeeds.
             raise Unprocessable(_SEVERAL_COMPENSATIONS)
         calls = (*filter(None, [saga.call]),)
-        point = FailurePoint(saga.entry + 1, calls, restarts_saga=False, compensation=saga.entry)
+        steps = () if calls else (saga.entry,)
+        point = FailurePoint(saga.entry + 1, calls, compensation=saga.entry, steps=steps)
         options = replace(options, resumes=False)
         return await continue_tree(context, target, row, point, verdict, options, submit)
     if saga.call is not None:

@@ -70,6 +70,8 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     - `reason` replaces the general reason for the skip.
     - `risks` lists further warnings. A coordinator from before 0.13.0 ignores these, whereas it
       would fail to decode a new code in `warnings`.
+    - `compensation_risks` lists those of its compensations, which run even if it is skipped. The
+      coordinator adds them.
     - `callee_ids` lists the failed calls, at any depth, that continue along with it.
     - `objects` has the lock of each exclusive call among them, and whether it has used state.
     """
@@ -88,10 +90,11 @@ class RetryVerdict(msgspec.Struct, omit_defaults=True):
     objects: tuple[tuple[str, bool], ...] = ()
     reason: str = ""
     risks: tuple[Risk, ...] = ()
+    compensation_risks: tuple[Risk, ...] = ()
 
     def list_warnings(self) -> list[Risk]:
         """Returns all warnings. A risk replaces the general text of a warning with its code."""
-        risks = self.risks if self.skip is None else ()
+        risks = dict.fromkeys((*self.compensation_risks, *(() if self.skip else self.risks)))
         codes = {each.code for each in risks}
         return [
             *(Risk(code, WARNINGS[code]) for code in self.warnings if code not in codes),

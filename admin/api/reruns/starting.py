@@ -8,6 +8,7 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, repin
 from perdure.admin.api.invocations.rejections import explain_rejection
 from perdure.admin.api.reruns.retry_messages import Risk
+from perdure.admin.api.reruns.risks import find_dropped_deadline
 from perdure.admin.api.reruns.safety.killed_sends import check_killed_sends
 from perdure.admin.api.reruns.safety.owed_compensations import check_compensations
 from perdure.admin.api.reruns.safety.repeated_calls import find_original
@@ -152,7 +153,8 @@ async def prepare_restart(
     if route is not None:
         options = _current_options(context, target, spec, route)
         command = replace(command, options=options)
-    return Prepared(command, await _check(context, command, from_index + 1, force))
+    warnings = await _check(context, command, from_index + 1, force)
+    return Prepared(command, [*warnings, *find_dropped_deadline(spec)])
 
 
 async def prepare_rerun(
@@ -184,7 +186,8 @@ async def prepare_rerun(
     else:
         row = _completed(row, text)
     command = _make_rerun(context, target, row, point, deployment)
-    return Prepared(command, await _check(context, command, command.cut, force))
+    warnings = await _check(context, command, command.cut, force)
+    return Prepared(command, [*warnings, *find_dropped_deadline(row.spec)])
 
 
 async def start_rerun(context: Context, command: Rerun | Restart) -> InvocationId:
