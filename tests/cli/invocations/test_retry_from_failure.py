@@ -76,6 +76,11 @@ async def invoice_in_saga() -> None:
         await mail()
 
 
+@billing.handler(deadline=3600)
+async def invoice_today() -> None:
+    await charge()
+
+
 @billing.handler
 async def renew() -> None:
     await invoice_in_saga()
@@ -221,6 +226,16 @@ def test_retry_by_id_does_not_ask_otherwise(
     assert type_at_terminal(*command, *words, answer="n", **redirections)[0] == 0
     operator.wait_until_idle()
     assert [*operator.client.list(handler=handler, status="succeeded")]
+
+
+def test_rerun_shows_the_warnings_of_the_node_first(operator: Operator) -> None:
+    id = operator.run_during_outage(invoice_today)
+    command = ("invocations", "rerun", id, "--admin-url", operator.admin_url)
+    code, screen = type_at_terminal(*command, answer="n")
+    assert screen.index("had a deadline") < screen.index("anyway?")
+    assert code != 0 and "rerun_as" not in operator.get(f"invocations/{id}")
+    done = operator.terminal.type(*command)
+    assert (done.code, done.err.count("had a deadline")) == (0, 1)
 
 
 def test_second_rerun_asks_only_on_a_terminal(operator: Operator) -> None:

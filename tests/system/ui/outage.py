@@ -52,6 +52,11 @@ async def invoice() -> None:
     await send_receipt()
 
 
+@billing.handler(deadline=3600)
+async def invoice_today() -> None:
+    await charge()
+
+
 @billing.handler
 async def renew() -> None:
     await invoice()

@@ -118,6 +118,26 @@ def test_restarted_saga_is_announced_and_linked(
     assert rerun != id and page.url.endswith(rerun)
 
 
+def test_rerun_shows_its_warnings_first(
+    visitor: Visitor, running: RunningProgram, tmp_path: Path
+) -> None:
+    id = running.shop.send("Billing/invoice_today/send")
+    wait_until_listed(running, "result=succeeded", 1)
+    page = visitor.open(f"invocations/{id}")
+    page.get_by_role("button", name="Rerun", exact=True).click()
+    page.get_by_role("dialog").get_by_text("had a deadline").wait_for()
+    page.screenshot(path=PICTURES / "recovery-rerun-warning.png")
+    assert len((tmp_path / "charges").read_text().split()) == 1
+    page.locator("dialog button.danger").click()
+    wait_until_listed(running, "result=succeeded", 2)
+    page = visitor.open("invocations?view=finished")
+    page.get_by_role("button", name="Bulk action").click()
+    page.get_by_role("dialog").get_by_role("combobox").select_option("restart-as-new")
+    page.get_by_text("2 will be rerun.").wait_for()
+    page.screenshot(path=PICTURES / "recovery-bulk-rerun-warning.png")
+    assert "had a deadline" in page.get_by_role("list", name="Forecast").inner_text()
+
+
 def test_starting_a_group_over_says_what_it_repeats(
     visitor: Visitor, running: RunningProgram, tmp_path: Path
 ) -> None:
