@@ -62,6 +62,7 @@ NOT_GENERATED = {
     "app.inspection": "only decides who may use `single.inspect`",
     "single.inspect": "changes nothing, and replays in a thread, which doesn't run in virtual time",
     "single.move": "only changes a host: see tests/sdk/api/test_named_hosts.py",
+    "single.preview": "changes nothing, and runs the same checks as the rerun",
     "bulk.purge-journal": _SAME_ROUTINE,
     "bulk.restart-as-new": _SAME_ROUTINE,
     "bulk.start": _SAME_ROUTINE,
