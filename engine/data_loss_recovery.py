@@ -373,7 +373,7 @@ def _result_request(
             if entry.call is None:  # an earlier run made the call, and this one has attached to it
                 callee = reported_callee(context.store, caller, id_completion)
                 return None if callee is None else Attach(callee, sink, True)
-            child = make_child(caller, spec, entry.call, call, is_cancelled)
+            child = make_child(caller, spec, entry.call, call, is_cancelled, version)
             if version < REBUILT_CALLS:
                 child = without_cleanup_mark(child)
             known = invocation_of_call(context.store, caller, entry.call, id_completion)

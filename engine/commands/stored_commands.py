@@ -22,7 +22,7 @@ from perdure.engine.tables.invocations import FlowControl, Source
 _LAST_FIELDS: dict[type, dict[int, str]] = {
     Invoke: {5: "coalescing", 6: "deadline_ms", 7: "host", 8: "seed", 11: "has_child_blocks"},
     CoalescingOptions: {5: "takes_lists", 7: "on_conflict", 9: "is_compensation"},
-    Source: {6: "request"},
+    Source: {6: "request", 12: "is_cleanup"},
     FlowControl: {6: "pools"},
     LeaveInvocation: {6: "cancel_count"},
     Erase: {6: "object"},

@@ -9,6 +9,7 @@ from perdure.engine.commands.apply_version import EARLY_SIGNALS, EXPLAINED_MISSI
 from perdure.engine.commands.commands import Attach, AttachWorkflow, Complete, Signal, SignalOnce
 from perdure.engine.invocations import (
     awakeables,
+    failed_callers,
     idempotent_signals,
     late_results,
     notifications,
@@ -206,6 +207,8 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
                 cancel(context, target, CancelReason.DEADLINE)
             case TimerKind.FORGET_CALL:
                 on_call_timer(context, target)
+            case TimerKind.FORGET_CALLER:
+                failed_callers.expire(context, target)
             case TimerKind.POOLS_DUE:
                 wake_rate_limited(context, at_ms)
             case TimerKind.RETRY:

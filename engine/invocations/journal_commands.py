@@ -28,6 +28,7 @@ from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     CALL_OWNERSHIP,
     LIFECYCLE,
+    RETRY_EVIDENCE,
     REUSABLE_WORKFLOWS,
     STATE_KEY_PREFIXES,
     TIMED_KEYS,
@@ -63,6 +64,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     Success,
     Target,
+    is_root,
 )
 from perdure.engine.tables.journal import CallInfo, joined_suffix
 from perdure.engine.tables.timers import TimerKind
@@ -133,6 +135,7 @@ def make_child(
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
     is_cancelled: bool,
+    apply_version: int,
 ) -> Invoke:
     """Builds the ``Invoke`` command for a call between handlers.
 
@@ -163,10 +166,12 @@ def make_child(
     lineage = Lineage(caller, 0, ancestors) if ancestors else None
     if spec.run is not None and spec.run.origin:
         lineage = Lineage(InvocationId(spec.run.origin), spec.accepted_lsn, ancestors)
+    is_cleanup = is_cleanup and call.coalescing is None
+    is_from_root = apply_version >= RETRY_EVIDENCE and lineage is None and is_root(spec)
     return Invoke(
         call.child,
         Target(message.service_name, message.handler_name, call.key, kind),
-        Source(source_kind, caller, called_by, 0, lineage, is_cleanup and call.coalescing is None),
+        Source(source_kind, caller, called_by, 0, lineage, is_cleanup, is_from_root),
         sink,
         execute_at_ms,
         message.idempotency_key if has_key else None,
@@ -346,7 +351,9 @@ def _invoke_child(
         if isinstance(message, pb.CallCommandMessage):
             note_call(store, invocation.id, call, message)
     is_cancelled = invocation.journal.cancellation is not None
-    child = make_child(invocation.id, invocation.spec, call, message, is_cancelled)
+    child = make_child(
+        invocation.id, invocation.spec, call, message, is_cancelled, store.apply_version
+    )
     if store.apply_version < LIFECYCLE:
         child = without_cleanup_mark(child)
     invocation.context.send(call.child, child)

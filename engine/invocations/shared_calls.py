@@ -77,6 +77,8 @@ def record_call(
         if store.apply_version >= RETRY_FACTS:
             is_awaited = command.sink is not None
             call = replace(call, is_awaited=is_awaited, is_cleanup=options.is_compensation)
+        if command.source.is_from_root:
+            call = replace(call, is_from_root=True)
         store.calls.put(invocation, CALLER + (input_number or command.id), call)
     elif not summary.has_other_calls:
         store.calls.put(invocation, SUMMARY, replace(summary, has_other_calls=True))

@@ -14,9 +14,10 @@
 | | id, ``SIGNAL_QUEUE`` | ``SignalQueue`` of the automatic keys, which expire in order |
 | | id, ``SIGNAL_QUEUE``, position | ``ExpiringKey`` |
 | | ID derived from an idempotency key, ``CLAIM`` | ``KeyClaim``, which has no invocation |
+| ``failed_callers`` | id | when to forget it (see ``invocations/failed_callers.py``) |
 
-An invocation can have rows here only if its ``has_attachers`` flag is set or it has had several
-runs. The rows are retained for as long as the invocation.
+An invocation can have rows in ``calls`` only if its ``has_attachers`` flag is set or it has had
+several runs. The rows are retained for as long as the invocation.
 """
 
 import msgspec
@@ -69,6 +70,7 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
         span: For a batch, this call's byte range within the combined input.
         is_awaited: False for a one-way call, and before apply version 8.
         is_cleanup: Whether the call is a compensation. False before apply version 8.
+        is_from_root: As in ``Source``. False before apply version 13.
     """
 
     id: InvocationId
@@ -77,6 +79,7 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     span: tuple[int, int] | None = None
     is_awaited: bool = False
     is_cleanup: bool = False
+    is_from_root: bool = False
 
 
 class AwaitedCleanup(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):

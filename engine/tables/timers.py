@@ -32,6 +32,7 @@ class TimerKind(IntEnum):
     RENEW_TICKETS = 6
     FORGET_CALL = 8
     DEADLINE = 9
+    FORGET_CALLER = 10
 
     @property
     def is_expiry(self) -> bool:
@@ -40,6 +41,7 @@ class TimerKind(IntEnum):
             TimerKind.EXPIRE_COMPLETION,
             TimerKind.EXPIRE_JOURNAL,
             TimerKind.FORGET_CALL,
+            TimerKind.FORGET_CALLER,
         )
 
 

@@ -54,6 +54,7 @@ _AS_WRITTEN = (
     "test_debounce_order.py",
     "test_derived_seeds.py",
     "test_early_signals.py",
+    "test_failed_callers.py",
     "test_filed_runs.py::test_erasure_leaves_nothing_in_either_layout",
     "test_filed_runs.py::test_next_run_of_an_older_invocation_is_filed",
     "test_host_waits.py",
