@@ -139,6 +139,8 @@ def _suggest_recovery(document: Document) -> str | None:
         return None
     if rerun := document.get("rerun_as"):
         return f"perdure invocations describe {rerun}"
+    if document.get("journal_length") == 0:
+        return None  # Without its journal, it can neither continue nor start over.
     # A retry by id proceeds even if a caller has handled the failure, so show its warnings first.
     preview = " --dry-run" if "invoked_by_id" in document else ""
     return f"perdure invocations retry --from-failure{preview} {document['id']}"

@@ -5,6 +5,7 @@ route, so settings are merged once rather than on every call.
 """
 
 from collections.abc import Container, Mapping
+from math import inf
 from urllib.parse import urlsplit
 
 import msgspec
@@ -231,6 +232,7 @@ class Catalogue:
         self._latest: dict[tuple[str, str], Route] = {}
         self._former: dict[tuple[str, str], list[Route]] = {}
         self._missing: dict[tuple[str, str], bool] = {}
+        self._shortest_retentions: dict[str | None, float] = {}
         self._presence = presence or Presence()
         # Debouncing and batching rules by ``Service/handler``, set by ``server/setup/rules.py``.
         self.coalescing_rules: Mapping[str, CoalescingRule] = {}
@@ -245,6 +247,26 @@ class Catalogue:
         self._latest.clear()
         self._former.clear()
         self._missing.clear()
+
+    def shortest_retention_ms(self, service: str | None = None) -> float:
+        """Returns the shortest period for which a service, or any service, retains anything.
+
+        A period of zero doesn't count. An unknown service may have had any period, so it gets 0.
+        """
+        registry = self.registry
+        if service is not None and service not in registry.latest:
+            return 0
+        if service not in self._shortest_retentions:
+            names = registry.latest if service is None else (service,)
+            services = (
+                registry.deployments[registry.latest[name]].services[name] for name in names
+            )
+            routes = (self.latest(each.name, name) for each in services for name in each.handlers)
+            settings = [route.effective for route in routes if route is not None]
+            periods = [each.completion_retention_ms for each in settings]
+            periods += (each.journal_retention_ms for each in settings)
+            self._shortest_retentions[service] = min(filter(None, periods), default=inf)
+        return self._shortest_retentions[service]
 
     def latest(self, service: str, handler: str) -> Route | None:
         """Returns the route for new calls to a handler, or None if there is no such handler.

@@ -54,6 +54,11 @@ async def ignore(way: str) -> None:
 
 
 @shop.handler
+async def remind() -> None:
+    work.using(delay=10 * DAY_S).send("receipt")
+
+
+@shop.handler
 async def alert(event: dict) -> None:
     await do("card")
 
@@ -253,11 +258,11 @@ def test_operator_can_start_over_an_unverified_failure(durable):
 
 @either_day
 @either_retry
-def test_starting_over_warns_that_an_object_may_have_had_newer_calls(durable, days, from_failure):
+def test_late_retry_warns_that_an_object_may_have_had_newer_calls(durable, days, from_failure):
     start(durable, LateAccount("a").change, "card", days=days)
     outages.clear()
     warnings = [each["code"] for each in retry(durable, from_failure=from_failure)["warnings"]]
-    assert warnings == (["old_key" if from_failure else "newer_calls"] if days else [])
+    assert warnings == (["newer_calls", *["old_key"] * from_failure] if days else [])
     assert done == ["card"]
 
 
@@ -284,3 +289,31 @@ def test_hook_archives_its_calls_until_the_retention_is_shortened(durable, is_sh
         admin(durable, "PATCH", "/services/LateShop", {"journal_retention": "1d"})
     start(durable, work, "card", days=5)
     assert len(listed(durable, "handler=alert&result=failed")) == (not is_shortened)
+
+
+@pytest.mark.parametrize(
+    ("days", "reason"), [(0, "received the failure"), (5, "no longer retained")]
+)
+def test_reason_says_whether_the_caller_is_known_to_have_carried_on(durable, days, reason):
+    start(durable, ignore, "bill", days=days)
+    skipped = retry(durable, from_failure=True)["skipped"]
+    [handled] = (each for each in skipped if each["code"] == "handled")
+    assert reason in handled["reason"]
+
+
+def test_rerun_repeats_an_expired_workflow_only_if_forced(durable):
+    id = start(durable, LateOrder("a").run, "pay", days=5)
+    outages.clear()
+    run = durable.client.invocation(LateOrder.run, id)
+    with pytest.raises(TerminalError, match=r"LateJob/pay/run runs only once.*--force"):
+        run.rerun()
+    run.rerun(force=True).result()
+    assert done == ["pay", "pay", "ship"]
+
+
+@either_retry
+def test_send_that_fails_long_after_its_sender_has_expired_is_retried(durable, from_failure):
+    start(durable, remind, days=11)
+    outages.clear()
+    assert not skips(retry(durable, from_failure=from_failure))
+    assert done == ["receipt"]

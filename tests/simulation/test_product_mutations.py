@@ -11,6 +11,8 @@ from tests.simulation.harness.product.effects.invariants import INVARIANTS as TR
 from tests.simulation.harness.product.effects.mutations import MUTATIONS as TREE_MUTATIONS
 from tests.simulation.harness.product.families import simulate
 from tests.simulation.harness.product.invariants import INVARIANTS
+from tests.simulation.harness.product.late.invariants import INVARIANTS as LATE_INVARIANTS
+from tests.simulation.harness.product.late.mutations import MUTATIONS as LATE_MUTATIONS
 from tests.simulation.harness.product.mutations import MUTATIONS, Mutation
 
 
@@ -19,12 +21,13 @@ def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
     assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
     assert {mutation.invariant for mutation in ARCHIVE_MUTATIONS} == set(ARCHIVE_INVARIANTS)
+    assert {mutation.invariant for mutation in LATE_MUTATIONS} == LATE_INVARIANTS.keys()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     "mutation",
-    [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS, *ARCHIVE_MUTATIONS],
+    [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS, *ARCHIVE_MUTATIONS, *LATE_MUTATIONS],
     ids=lambda mutation: mutation.rule,
 )
 def test_mutation_is_noticed(mutation: Mutation) -> None:

@@ -257,9 +257,8 @@ async def create_job(context: Context, request: Request) -> Response:
         failed_ids=[],
         started_by=request.caller.name,
     )
-    read: ReadPage = partial(_read_matches, context, query, viewer)
-    if body.ids:
-        read = partial(_read_ids, body)
+    read: ReadPage
+    read = partial(_read_ids, body) if body.ids else partial(_read_matches, context, query, viewer)
     apply: Apply = partial(_apply, context, body, viewer)
     if body.verb in RETRY_VERBS:
         retry = _make_retry(context, body, read, viewer)

@@ -177,13 +177,16 @@ class BulkRetry:
     async def _check_callers(self, ids: list[str]) -> None:
         positions = {each.id: each for each in await read_positions(self._context, ids)}
         verdicts = await self._retry(ids, replace(self._options, dry_run=True))
-        rows, missing = await read_by_id(self._context, [*map(parse_invocation, ids)], None)
+        rows, _ = await read_by_id(self._context, [*map(parse_invocation, ids)], None)
         for verdict in verdicts:
             id, position = verdict.id, positions[verdict.id]
             is_unselected = position.is_stopped and not (verdict.skip or self._selects_stopped)
-            if id not in rows:  # It has expired, unless its partition is unavailable.
-                self._callers[id] = None if missing else []
-            elif verdict.error or is_unselected or verdict.skip not in _HARMLESS_SKIPS:
+            if (
+                id not in rows
+                or verdict.error
+                or is_unselected
+                or verdict.skip not in _HARMLESS_SKIPS
+            ):
                 self._callers[id] = None
             else:
                 rerun_id = msgspec.convert(rows[id], Invocation).rerun_as or ""

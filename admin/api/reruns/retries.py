@@ -18,16 +18,18 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.invocations.deployment_choice import LATEST, choose
 from perdure.admin.api.reruns.continuing import continue_tree, find_point
-from perdure.admin.api.reruns.retry_decision import EXPIRED_CALLS, Facts, decide
+from perdure.admin.api.reruns.retry_decision import Facts, decide, explain_skip, list_overridden
 from perdure.admin.api.reruns.retry_forwarding import by_partition, post_to_leader
 from perdure.admin.api.reruns.retry_messages import (
     RetryOptions,
     RetryVerdict,
+    Risk,
     WaitingCaller,
     with_run,
 )
 from perdure.admin.api.reruns.retry_order import has_newer_success
 from perdure.admin.api.reruns.risks import find_dropped_deadline
+from perdure.admin.api.reruns.safety import evidence
 from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     SagaState,
@@ -37,17 +39,19 @@ from perdure.admin.api.reruns.safety.compensations import (
 )
 from perdure.admin.api.reruns.safety.descendants import Survey, read_work, survey
 from perdure.admin.api.reruns.safety.failure_points import FailurePoint, Obstacle
-from perdure.admin.api.reruns.safety.late_retries import has_expired_calls
 from perdure.admin.api.reruns.safety.repeated_calls import (
+    NEVER,
     Repetition,
     calls_of,
     combine,
     find_original,
     find_repetition,
     has_been_stopped,
+    has_lost_callers,
     has_newer_rerun,
 )
 from perdure.admin.api.reruns.safety.rerun_points import find_cut
+from perdure.admin.api.reruns.safety.undone_calls import find_expired_calls
 from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga
 from perdure.admin.api.reruns.starting import Retry, prepare_retry, start_retry
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
@@ -66,7 +70,6 @@ from perdure.engine.tables.invocations import (
     Invocation,
     InvocationOutcome,
     SourceKind,
-    has_archived_work,
     origin_of,
 )
 from perdure.engine.tables.keys import index_suffix
@@ -189,7 +192,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return await _resume(context, target, row, verdict, options)
     repeated: dict[HandlerCall, Repetition]
     if options.caller_path:  # It is wanted, whatever its other callers have done.
-        facts, repeated, sagas = _read_own_facts(store, target, row), {}, list[Cleanup]()
+        facts, repeated, sagas = _read_own_facts(context, target, row), {}, list[Cleanup]()
         facts = replace(facts, is_cancelled=facts.is_cancelled and not _has_missed_deadline(row))
     else:
         facts, repeated, sagas = await _read_facts(context, target, row, options)
@@ -197,7 +200,10 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         facts = replace(facts, is_cleanup_only=False)
     verdict.caller_ids = combine([*repeated.values()]).caller_ids
     if (skip := decide(facts, options.include).skip) not in (None, "cancelled", "caller_skipped"):
-        return _with_owed_cleanup(replace(verdict, skip=skip), read_saga(store, target, row).state)
+        verdict = replace(verdict, skip=skip, reason=explain_skip(facts, skip))
+        return _with_owed_cleanup(
+            verdict, read_saga(store, target, row).state, facts.may_be_repeated
+        )
     point = find_point(context, target, row) if options.from_failure else None
     if point is not None and repeated:  # A continued batch couldn't leave out these inputs.
         return replace(
@@ -208,6 +214,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return _with_owed_cleanup(verdict, read_saga(store, target, row).state)
     # These facts are expensive, so they come last.
     found = await _survey_repeated(context, target, row, point)
+    facts = await _add_expired_calls(facts, context, target, row, point)
     verdict = _judge(context, target, row, verdict, facts, found, sagas, options)
     if verdict.skip is not None:
         return verdict
@@ -244,6 +251,15 @@ async def _survey_repeated(
     return await survey(context, id, kept, checks_own_steps=False)
 
 
+async def _add_expired_calls(
+    facts: Facts, context: Context, target: InvocationId, row: Completed, point: FailurePoint | None
+) -> Facts:
+    if point is not None and not point.restarts_saga:
+        return facts
+    expired = await find_expired_calls(context, target, row, 1 if point is None else point.cut)
+    return replace(facts, has_expired_calls=any(expired))
+
+
 def _judge(
     context: Context,
     target: InvocationId,
@@ -257,13 +273,10 @@ def _judge(
     """Adds the decision about an invocation that is still wanted to its verdict."""
     id, store = verdict.id, context.gateway.store(partition_key_of(target))
     verdict.due = found.due = found.due or sagas
-    starts_over = not options.from_failure
-    is_exclusive = row.spec.target.kind == HandlerKind.EXCLUSIVE
-    may_hide_success = starts_over and is_exclusive and has_archived_work(row)
+    may_hide_success = evidence.may_hide_newer_calls(context, target, row)
     facts = replace(
         _add_survey(facts, context, store, found, options),
         has_newer_calls=may_hide_success or has_newer_success(store, target, row.spec),
-        has_expired_calls=starts_over and has_expired_calls(store, target, row),
         is_caller_skipped=facts.is_caller_skipped or id in options.orphan_ids,
     )
     decision = decide(facts, options.include)
@@ -274,8 +287,12 @@ def _judge(
     if options.dry_run and verdict.due:
         decision = replace(decision, warnings=(*decision.warnings, "compensates"))
     verdict.skip, verdict.warnings = decision.skip, decision.warnings
-    if decision.skip == "unverified" and facts.has_expired_calls:
-        verdict.refusal = EXPIRED_CALLS
+    if decision.skip in ("saga_succeeded", "unverified") and not options.from_failure:
+        point = find_point(context, target, row)
+        can_continue = isinstance(point, FailurePoint) and not point.restarts_saga
+        facts = replace(facts, can_continue=can_continue)
+    verdict.reason = explain_skip(facts, decision.skip)
+    verdict.risks += tuple(Risk(*each) for each in list_overridden(facts))
     if (
         decision.skip == "cancelled"
         and id in options.wanted_ids
@@ -336,10 +353,12 @@ def _add_survey(
     )
 
 
-def _with_owed_cleanup(verdict: RetryVerdict, saga: SagaState) -> RetryVerdict:
+def _with_owed_cleanup(
+    verdict: RetryVerdict, saga: SagaState, may_be_repeated: bool = False
+) -> RetryVerdict:
     """Adds the compensations that a skipped invocation owes, even though it isn't retried."""
-    if saga != "done" and verdict.skip in ("repeated", "overtaken"):
-        return replace(verdict, skip="overtaken")
+    if saga != "done" and (may_be_repeated or verdict.skip in ("repeated", "overtaken")):
+        return replace(verdict, skip="overtaken", reason="")
     if saga == "resumable":
         verdict.due = [Cleanup(verdict.id, verdict.origin_id, is_saga=True)]
     # If it is left to its caller, that caller's verdict covers the compensations.
@@ -392,13 +411,21 @@ async def _read_facts(
     is_repeated = is_complete and len(repeated) == len(calls)
     handled = sum(each.is_handled for each in found.values())
     was_awaited = spec.prefix is not None and spec.prefix.was_awaited
-    is_handled_rerun = was_awaited and await _has_starter_carried_on(context, id, row)
+    starter = await _examine_starter(context, id, row) if was_awaited else NEVER
     others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
-    is_unwanted = (is_complete or is_handled_rerun) and not others
+    is_unwanted = (is_complete or starter.is_handled) and not others
+    # Unless all of its calls can be left to their callers, it is retried whatever those have done.
+    unverified = [
+        each for each in found.values() if each.is_unverified and (is_complete or is_divisible)
+    ]
+    is_cut_off = has_lost_callers(context, id, original)
     facts = replace(
-        _read_own_facts(store, target, row),
+        _read_own_facts(context, target, row),
+        is_caller_missing=any(each.is_missing for each in (*found.values(), starter)),
+        has_lost_caller=is_cut_off or any(not each.is_handled for each in unverified),
+        may_be_repeated=is_cut_off or bool(unverified),
         repetition=combine([*repeated.values()]).state if is_repeated else "never",
-        handled=("all" if is_unwanted else "some") if handled or is_handled_rerun else "none",
+        handled=("all" if is_unwanted else "some") if handled or starter.is_handled else "none",
         is_cleanup_only=await _is_cleanup_only(context, id, original),
         is_caller_skipped=is_complete and {each.is_called_off for each in others} == {True},
         is_overtaken=await _is_overtaken(context, target, row),
@@ -407,11 +434,13 @@ async def _read_facts(
     return facts, repeated if is_repeated or is_divisible else {}, sagas
 
 
-def _read_own_facts(store: PartitionStore, target: InvocationId, row: Completed) -> Facts:
+def _read_own_facts(context: Context, target: InvocationId, row: Completed) -> Facts:
     """Returns the facts that don't depend on an invocation's callers."""
+    store = context.gateway.store(partition_key_of(target))
     is_workflow = row.spec.target.kind == HandlerKind.WORKFLOW_RUN
     return Facts(
         is_key_reused=is_workflow and workflow_uses.is_superseded(store, target, row.spec),
+        has_outlived_workflow=evidence.has_outlived_workflow(context, target, row),
         is_superseded=is_superseded(store, target, row.spec),
         is_cancelled=_is_cancelled(row),
     )
@@ -446,15 +475,15 @@ async def _is_cleanup_only(context: Context, id: InvocationId, row: Invocation) 
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return True  # The original run is gone, and with it the link to any caller.
     # Reruns from earlier releases don't know whether they were awaited.
-    return await _has_starter_carried_on(context, id, row)
+    return (await _examine_starter(context, id, row)).is_handled
 
 
-async def _has_starter_carried_on(context: Context, id: InvocationId, row: Invocation) -> bool:
-    """Returns whether the handler that started a workflow has carried on, given its rerun."""
+async def _examine_starter(context: Context, id: InvocationId, row: Invocation) -> Repetition:
+    """Finds out whether the handler that started a workflow has carried on, given its rerun."""
     if (caller := row.spec.source.lineage) is None:
-        return False
+        return NEVER
     call = HandlerCall(id, caller.origin, caller.accepted_lsn, is_awaited=True)
-    return (await find_repetition(context, call, row, is_stopped=False)).is_handled
+    return await find_repetition(context, call, row, is_stopped=False)
 
 
 def _input_without(

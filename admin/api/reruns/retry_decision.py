@@ -3,7 +3,7 @@
 ``retries.py`` collects the facts, and ``bulk_retry.py`` runs any compensations that come first.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Literal
 
 import msgspec
@@ -46,6 +46,14 @@ WarningCode = Literal[
     "unselected_caller",
 ]
 
+# Starting over may be skipped too, whereas a rerun always offers a way to proceed.
+_RERUN = (
+    "use `perdure invocations rerun --from-step`. If that repeats a workflow or a call with an "
+    "idempotency key that has expired, add --force"
+)
+_SAGA_SUCCEEDED = (
+    "a saga has succeeded in it or in one of its calls, and a retry would repeat that work"
+)
 SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
@@ -59,23 +67,22 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "cancelled": "it was cancelled before it failed",
     "cleaned_up": "it was cancelled, and has now finished its compensations",
     "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
-    "the outcome, then rerun it",
+    f"the outcome, then {_RERUN}",
     "unverified": "it, or a call that it would repeat, can't be checked for skipped compensations "
     "or at-most-once steps, because it was killed, gave up, is unfinished or has lost its journal",
-    "saga_succeeded": "a saga has succeeded in it or in one of its calls, and a retry would repeat "
-    "that work. To keep the work, use `--from-failure` or `perdure invocations rerun --from-step`",
+    "saga_succeeded": f"{_SAGA_SUCCEEDED}. To keep the work, {_RERUN}",
     "compensating": "it has to wait for compensations that are still running: retry it later",
     "compensation_failed": "a compensation was skipped, failed again, or can't be repeated safely: "
-    "undo the remaining work, then rerun it with --force",
+    "undo the remaining work, purge any compensated workflow or call with an idempotency key, then "
+    "rerun it with --force",
     "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
     "compensation could undo the new work, so rerun it only if it is still needed",
     "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",
     "went_on": "it did more work after the failure, which may have undone its earlier steps: check "
-    "that work, then use `perdure invocations rerun --from-step`, or start it over",
-    "callee_skipped": "one of its calls can't continue: check that call, then use `perdure "
-    "invocations rerun --from-step`, or start over",
+    f"that work, then {_RERUN}",
+    "callee_skipped": f"one of its calls can't continue: check that call, then {_RERUN}",
     "state_changed": "the state that it used has changed, or its object is busy. Try again when "
-    "the object is idle. Otherwise, use `perdure invocations rerun --from-step`, or start it over",
+    "the object is idle. Otherwise, rerun it from the start, or from a step after its last write",
 }
 # The reasons whose advice is different when continuing from a failure.
 CONTINUING_SKIP_REASONS: dict[SkipCode, str] = SKIP_REASONS | {
@@ -83,10 +90,10 @@ CONTINUING_SKIP_REASONS: dict[SkipCode, str] = SKIP_REASONS | {
     "ended before the block began, its work is kept, and `--include saga_succeeded` is safe. If it "
     "is inside the block or one of the block's calls, its work would be repeated",
 }
-# Why an invocation is "unverified" if its facts include ``has_expired_calls``.
-EXPIRED_CALLS = (
-    "its calls may have expired, so starting over could repeat a child workflow or a call with an "
-    "idempotency key: use `--from-failure` to keep their results"
+_MISSING_CALLER = "its caller is no longer retained, and may have failed or carried on without it"
+_EXPIRED_CALLS = (
+    "a call that it would repeat has expired, so a workflow or a call with an idempotency key "
+    "could run twice"
 )
 WARNINGS: dict[WarningCode, str] = {
     "handled": "its caller received the failure and carried on, so the work may be done twice",
@@ -146,8 +153,18 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     # The caller that awaited it won't be retried.
     is_caller_skipped: bool = False
     has_newer_calls: bool = False
-    # It would start over, and has made calls that may no longer be deduplicated.
+    # A caller only counts as having handled it because that caller is missing.
+    is_caller_missing: bool = False
+    # A direct or indirect caller may have failed, and can no longer be checked.
+    has_lost_caller: bool = False
+    # Such a caller may have started over, so a compensation could undo the work of its new call.
+    may_be_repeated: bool = False
+    # It is a call to a shared handler, and could reach the key's next workflow.
+    has_outlived_workflow: bool = False
+    # It would repeat calls that may no longer be deduplicated.
     has_expired_calls: bool = False
+    # It would start over, but could continue instead without repeating any call.
+    can_continue: bool = False
     # The remaining fields also cover the descendants that a retry would repeat.
     has_started_step: bool = False
     may_hide_step: bool = False
@@ -172,10 +189,11 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.repetition == "pending", "left_to_caller"),
         (facts.repetition == "done", "repeated"),
         (facts.is_overtaken, "overtaken"),
-        (facts.is_key_reused, "key_reused"),
+        (facts.is_key_reused or facts.has_outlived_workflow, "key_reused"),
         (facts.is_superseded, "superseded"),
         (facts.handled == "all", "handled"),
         (facts.is_cleanup_only, "cleanup_only"),
+        (facts.has_lost_caller, "unverified"),
         # Is it safe to repeat?
         (facts.has_started_step, "at_most_once"),
         (facts.cleanup == "stuck", "compensation_failed"),
@@ -194,3 +212,38 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.has_newer_calls, "newer_calls"),
     )
     return Decision(None, tuple(code for applies, code in risks if applies))
+
+
+def explain_skip(facts: Facts, skip: SkipCode | None) -> str:
+    """Returns the reason for a skip if the facts allow a better one than the general text."""
+    match skip:
+        case "handled" if facts.is_caller_missing:
+            return _MISSING_CALLER
+        case "key_reused" if facts.has_outlived_workflow:
+            return (
+                "its workflow has expired, so the call could reach a later one with the same key. "
+                "If that is what you want, use `perdure invocations rerun --force`"
+            )
+        case "saga_succeeded" if facts.can_continue:
+            return (
+                f"{_SAGA_SUCCEEDED}. To keep the work, use `--from-failure` or `perdure "
+                "invocations rerun --from-step`"
+            )
+        case "unverified" if facts.has_lost_caller:
+            return (
+                "one of its callers, or that caller's journal, has expired. The caller may have "
+                "undone related work or repeated the call, so check that it is still needed"
+            )
+        case "unverified" if facts.has_expired_calls:
+            advice = ": use `--from-failure` to keep their results" if facts.can_continue else ""
+            return _EXPIRED_CALLS + advice
+        case _:
+            return ""
+
+
+def list_overridden(facts: Facts) -> Iterator[tuple[str, str]]:
+    """Yields the code and text of each warning about a caller that a retry disregards."""
+    if facts.handled != "none" and facts.is_caller_missing:
+        yield "handled", f"{_MISSING_CALLER}, so the work may be unwanted or done twice"
+    elif facts.is_caller_skipped:
+        yield "handled", SKIP_REASONS["caller_skipped"]

@@ -29,8 +29,8 @@ from perdure.engine.invocations.shared_calls import call_in
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
-    SourceKind,
     Spec,
+    first_created_at_ms,
     lock_of,
     origin_of,
     split_target_key,
@@ -171,7 +171,8 @@ def _position_of(context: Context, text: str) -> RetryPosition:
         tiebreak = age if spec.target.kind == HandlerKind.EXCLUSIVE else (-spec.created_at_ms,)
         caller_id = format_invocation_id(spec.sink.caller if spec.sink else caller.origin)
         # Reruns from earlier releases don't know whether they were awaited.
-        may_be_awaited = spec.sink is not None or spec.source.kind == SourceKind.RESTART
+        was_awaited = spec.prefix is not None and spec.prefix.was_awaited
+        may_be_awaited = spec.sink is not None or was_awaited or not first_created_at_ms(spec)
         needs_caller = may_be_awaited and not spec.source.is_cleanup
         rank = (_CHILDREN, row.completed_at_ms, *tiebreak)
         return RetryPosition(text, rank, lock, caller_id, needs_caller, is_stopped)

@@ -9,6 +9,7 @@ from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, repin
 from perdure.admin.api.invocations.rejections import explain_rejection
 from perdure.admin.api.reruns.retry_messages import Risk
 from perdure.admin.api.reruns.risks import find_dropped_deadline
+from perdure.admin.api.reruns.safety.evidence import has_outlived_workflow
 from perdure.admin.api.reruns.safety.killed_sends import check_killed_sends
 from perdure.admin.api.reruns.safety.owed_compensations import check_compensations
 from perdure.admin.api.reruns.safety.repeated_calls import find_original
@@ -20,7 +21,7 @@ from perdure.admin.api.reruns.safety.rerun_points import (
     keeps_cancellation,
 )
 from perdure.admin.api.reruns.safety.stale_state import check_state
-from perdure.admin.api.reruns.safety.undone_calls import check_undone_calls
+from perdure.admin.api.reruns.safety.undone_calls import check_undone_calls, find_expired_calls
 from perdure.core.entropy import ulid
 from perdure.core.errors import (
     BadRequest,
@@ -275,7 +276,37 @@ async def _check(context: Context, command: Rerun | Restart, cut: int, force: bo
         await check_compensations(context, command.id, cut)
         await check_killed_sends(context, command.id, cut)
     await check_undone_calls(context, command.id, cut, looks_ahead=is_cautious, force=force)
-    return []
+    # Other SDKs' users expect a restart to behave as it does on Restate's server.
+    if not has_sagas and isinstance(command, Restart):
+        return []
+    # This comes last, because the option that overrides it also disables the checks above.
+    return await _check_expired(context, command.id, cut, force)
+
+
+async def _check_expired(
+    context: Context, target: InvocationId, cut: int, force: bool
+) -> list[Risk]:
+    """Refuses to repeat what was meant to run once, and warns if that can't be ruled out."""
+    if (row := context.gateway.store(partition_key_of(target)).invocations.get(target)) is None:
+        return []  # The engine rejects the command.
+    once, ordinary = await find_expired_calls(context, target, row, cut)
+    if has_outlived_workflow(context, target, row) and not force:
+        raise Unprocessable(
+            "the workflow that this call was meant for has expired, so the rerun could reach a "
+            "later one with the same key. If that is what you want, use --force (force=True in "
+            "Python)"
+        )
+    if once and not force:
+        raise Unprocessable(
+            f"the call to {once[0]} runs only once, but it has expired, so the rerun would run it "
+            "again. To keep its result, rerun from a later step. If it is safe to repeat, use "
+            "--force (force=True in Python)"
+        )
+    reason = (
+        "the call to {} has expired, and can't be checked. Any workflow or call with an "
+        "idempotency key inside it runs again, as does work that it failed to compensate"
+    )
+    return [Risk("expired_calls", reason.format(ordinary[0]))] if ordinary else []
 
 
 def _plan(
@@ -374,7 +405,7 @@ def _completed(row: Invocation | None, text: str) -> Completed:
             raise TooEarly(f"{text} has not started, so it can't be restarted")
         case _:
             raise Conflict(
-                f"{text} is still running or waiting: cancel or kill it first, or rerun it with "
+                f"{text} is still running or waiting: cancel it first, or rerun it with "
                 "the interrupt option (interrupt=True, or --interrupt on the command line)"
             )
 

@@ -94,8 +94,11 @@ def read_operations(journal: list[Entry]) -> Iterator[Operation]:
 
 def read_saga(store: PartitionStore, id: InvocationId, row: Invocation) -> SagaStatus:
     """Returns what the sagas of an invocation still need. A rerun takes over that question."""
-    ending = _ending_of(store, id, row)
-    if not isinstance(row, Completed) or row.rerun_as is not None or ending == Ending():
+    if not isinstance(row, Completed) or row.rerun_as is not None:
+        return SagaStatus()
+    if not row.progress.journal_length:  # The flag outlives the journal.
+        return SagaStatus("done" if row.progress.saga_flag is None else "stuck")
+    if (ending := _ending_of(store, id, row)) == Ending():
         return SagaStatus()
     journal = [entry for _, entry in store.journal.scan(id)]
     operations = [*read_operations(journal)]

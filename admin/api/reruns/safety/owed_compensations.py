@@ -11,6 +11,7 @@ from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.commands.apply_version import RETRY_FACTS
 from perdure.engine.invocations.children import calls_in
+from perdure.engine.tables.invocations import Completed
 
 
 async def check_compensations(context: Context, target: InvocationId, cut: int) -> None:
@@ -29,13 +30,13 @@ async def check_compensations(context: Context, target: InvocationId, cut: int) 
     kept = {format_invocation_id(call.callee) for call in calls_in(journal) if call.index < cut}
     text = format_invocation_id(target)
     work = await survey(context, text, kept)
-    if work.is_stuck:
-        advice = "Undo"
-    elif work.due:
+    if not (work.is_stuck or work.due):
+        return
+    row, advice = store.invocations.get(target), "Undo"
+    is_retriable = isinstance(row, Completed) and not (row.is_success or row.rerun_as)
+    if is_retriable and not work.is_stuck:
         command = "perdure invocations retry --from-failure"
         advice = f"Use `{command}`, which repeats the compensation first. Or undo"
-    else:
-        return
     raise Unprocessable(
         f"a compensation in {text} or one of its calls has failed, so the rerun would repeat work "
         f"that hasn't been undone. {advice} the remaining work yourself, and then run "

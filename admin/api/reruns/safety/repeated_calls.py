@@ -20,6 +20,7 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.reruns.safety import evidence
 from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
     has_compensated,
@@ -66,7 +67,9 @@ IS_WORKFLOW = parameters.flag("is_workflow", "Whether the callee is a reusable w
 HAS_FIXED_ID = parameters.flag("has_fixed_id", "Whether another call would attach to the callee.")
 IS_AWAITED = parameters.flag("is_awaited", "Whether the caller asked for the result.")
 IS_CLEANUP = parameters.flag("is_cleanup", "Whether the call is part of a cleanup.")
-IS_ARCHIVED = parameters.flag("is_archived", "Whether the callee has been archived.")
+# Release 0.12.0 set this only for an archived callee.
+IS_LATE = parameters.flag("is_archived", "Whether the callee may have outlived its caller.")
+IS_FROM_ROOT = parameters.flag("is_from_root", "Whether no handler had called the caller.")
 FROM_FAILURE = parameters.flag("from_failure", "Whether the callers continue, or start over.")
 DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
 ROUTES = Routes("invocations")
@@ -85,6 +88,8 @@ class Repetition(msgspec.Struct, frozen=True):
     `is_called_off` is true if it was awaited, and its caller was stopped or superseded.
     `saga` is set if the call is a compensation that has to be repeated by resuming that saga.
     `is_overtaken` is true if it is a compensation whose caller may have started over.
+    `is_missing` is true if `is_handled` only assumes that a missing caller has carried on.
+    `is_unverified` is true if a caller at any depth may have failed, and can no longer be checked.
     """
 
     state: Literal["never", "pending", "done"]
@@ -93,6 +98,8 @@ class Repetition(msgspec.Struct, frozen=True):
     saga: Cleanup | None = None
     is_overtaken: bool = False
     is_called_off: bool = False
+    is_missing: bool = False
+    is_unverified: bool = False
 
 
 NEVER, DONE = Repetition("never"), Repetition("done")
@@ -109,7 +116,7 @@ class _Query(msgspec.Struct, frozen=True):
     has_fixed_id: bool
     depth: int
     from_failure: bool
-    is_archived: bool
+    is_late: bool
 
 
 @ROUTES.add(
@@ -128,7 +135,8 @@ class _Query(msgspec.Struct, frozen=True):
         IS_AWAITED,
         IS_CLEANUP,
         FROM_FAILURE,
-        IS_ARCHIVED,
+        IS_LATE,
+        IS_FROM_ROOT,
     ),
     errors=(400, 503),
 )
@@ -143,6 +151,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
             None,
             request.get(IS_AWAITED),
             request.get(IS_CLEANUP),
+            request.get(IS_FROM_ROOT),
         ),
         request.get(HANDLER) or "",
         request.get(CALLED_AT) or 0,
@@ -151,7 +160,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
         request.get(HAS_FIXED_ID),
         request.get(DEPTH),
         request.get(FROM_FAILURE),
-        request.get(IS_ARCHIVED),
+        request.get(IS_LATE),
     )
     return await _examine_caller(context, query)
 
@@ -167,6 +176,12 @@ def find_original(
             break
         id, row = earlier_id, earlier
     return id, row
+
+
+def has_lost_callers(context: Context, id: InvocationId, original: Invocation) -> bool:
+    """Returns whether ``find_original`` has stopped short, because an earlier run has expired."""
+    is_cut_off = original.spec.source.kind == SourceKind.RESTART and _keeps_callers(original)
+    return is_cut_off and evidence.has_lost_original(context, id, original)
 
 
 def _keeps_callers(rerun: Invocation | None) -> bool:
@@ -207,7 +222,8 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
     if caller is None or may_be_shared:
         return [], False
     lsn = spec.sink.accepted_lsn if spec.sink else 0
-    call = HandlerCall(id, caller, lsn, None, spec.sink is not None, spec.source.is_cleanup)
+    source, is_awaited = spec.source, spec.sink is not None
+    call = HandlerCall(id, caller, lsn, None, is_awaited, source.is_cleanup, source.is_from_root)
     return [call], store.calls.get(id, OTHER_CALLERS) is None
 
 
@@ -241,13 +257,13 @@ async def find_repetition(
     handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
     is_workflow = callee.spec.target.kind == HandlerKind.WORKFLOW_RUN
     has_fixed_id = _has_fixed_id(context.gateway.store(partition_key_of(call.id)), call.id, callee)
-    is_archived = isinstance(callee, Completed) and callee.is_archived
+    is_late = evidence.may_have_outlived_caller(context, call, callee)
     partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
         query = _Query(
             *(call, handler, called_at_ms, is_stopped, is_workflow, has_fixed_id, depth),
             from_failure=from_failure,
-            is_archived=is_archived,
+            is_late=is_late,
         )
         return await _examine_caller(context, query)
     path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
@@ -262,7 +278,8 @@ async def find_repetition(
         IS_CLEANUP.name: str(call.is_cleanup).lower(),
         DEPTH.name: depth,
         **({FROM_FAILURE.name: "true"} if from_failure else {}),
-        **({IS_ARCHIVED.name: "true"} if is_archived else {}),
+        **({IS_LATE.name: "true"} if is_late else {}),
+        **({IS_FROM_ROOT.name: "true"} if call.is_from_root else {}),
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}")
     document = await context.forwarder.query_leader(request, wait_for_leader=True)
@@ -297,26 +314,46 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     caller = query.call.caller
     store = context.gateway.store(partition_key_of(caller))
     row = store.invocations.get(caller)
-    if row is None or (query.is_archived and _is_replacement(store, row, query)):
-        return _without_caller(query)
+    if row is None or (query.is_late and _is_replacement(store, row, query)):
+        return _without_caller(store, query)
     if query.call.is_cleanup and (found := _as_compensation(context, row, query)) is not None:
-        if found != DONE and await _has_started_over(context, row, query):
+        if found != DONE and await _may_have_started_over(context, row, query):
             return Repetition("never", is_overtaken=True)
-        return found
+        # Only the journal shows whether the saga can be resumed, or has been.
+        return replace(found, is_unverified=_has_lost_journal(context, store, row))
     # A rerun attaches to the workflow that it has started. Only a new call starts it again.
     own = NEVER if query.is_workflow or query.has_fixed_id else _by_own_retry(store, row, query)
     if query.from_failure:
         own = _by_continuing(context, row, query, own)
     if own == DONE:
         return own
-    is_handled = query.call.is_awaited and _has_carried_on(store, row, query)
-    if query.call.is_awaited and _is_called_off(store, row, query):
-        own = replace(own, is_called_off=True)
+    # A caller that was stopped or superseded makes no call again, whatever its journal showed.
+    is_final = (
+        isinstance(row, Completed) and not row.rerun_as and _is_unwanted(store, caller, row, query)
+    )
+    own = replace(
+        own,
+        is_handled=query.call.is_awaited and _has_carried_on(store, row, query),
+        is_called_off=query.call.is_awaited and _is_called_off(store, row, query),
+        is_unverified=not is_final and _has_lost_journal(context, store, row),
+    )
     is_restarted = any(not _keeps_callers(each) for _, each in _reruns(store, row))
-    id, original = find_original(store, caller, row)
+    if query.depth == _DEPTH_MAX or (is_restarted and own.state != "never"):
+        return own
+    return await _examine_ancestors(context, row, query, own)
+
+
+async def _examine_ancestors(
+    context: Context, row: Invocation, query: _Query, own: Repetition
+) -> Repetition:
+    """Corrects ``own``, which considers only the caller ``row``, for that caller's own callers."""
+    store = context.gateway.store(partition_key_of(query.call.caller))
+    id, original = find_original(store, query.call.caller, row)
+    if has_lost_callers(context, id, original):
+        return replace(own, is_unverified=True)
     calls, has_no_others = calls_of(context, id, original)
-    if not has_no_others or query.depth == _DEPTH_MAX or (is_restarted and own.state != "never"):
-        return replace(own, is_handled=is_handled)
+    if not has_no_others:
+        return own
     repetitions = []
     for call in calls:
         above = await find_repetition(
@@ -328,29 +365,46 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
             from_failure=query.from_failure,
         )
         if above == NEVER:
-            return replace(own, is_handled=is_handled)
+            return own
         repetitions.append(above)
-    # The failure may have passed through the caller, and been handled further up.
-    is_handled |= query.call.is_awaited and all(each.is_handled for each in repetitions)
+    is_unverified = own.is_unverified or any(each.is_unverified for each in repetitions)
     is_dropped = all(
         (each.is_handled or each.is_called_off) and each.state == "never" for each in repetitions
     )
     if is_dropped and not query.call.is_awaited:
-        return NEVER  # The sender won't be retried, and a send is still wanted.
+        # The sender won't be retried, and a send is still wanted.
+        return replace(NEVER, is_unverified=is_unverified)
+    # The failure may have passed through the caller, and been handled further up.
+    is_passed_on = query.call.is_awaited and all(each.is_handled for each in repetitions)
+    is_missing = is_passed_on and any(each.is_missing for each in repetitions)
     # If the caller is itself called again, it starts from its first input and repeats everything.
     combined = NEVER if query.has_fixed_id else combine(repetitions)
-    return replace(own if combined == NEVER else combined, is_handled=is_handled)
+    return replace(
+        own if combined == NEVER else combined,
+        is_handled=own.is_handled or is_passed_on,
+        is_missing=is_missing and not own.is_handled,
+        is_unverified=is_unverified,
+    )
 
 
-def _without_caller(query: _Query) -> Repetition:
+def _without_caller(store: PartitionStore, query: _Query) -> Repetition:
     """Judges a call whose caller has been deleted."""
+    call = query.call
     return Repetition(
         "never",
-        # A caller that had failed too would have been archived along with its callee.
-        is_handled=query.is_archived and query.call.is_awaited,
+        # Whatever became of the caller, it can't receive another result.
+        is_handled=call.is_awaited,
+        is_missing=call.is_awaited,
         # A resumed saga may already have repeated the compensation.
-        is_overtaken=query.call.is_cleanup and query.call.is_awaited,
+        is_overtaken=call.is_cleanup and call.is_awaited,
+        is_unverified=query.is_late and not evidence.has_caller_succeeded(store, call),
     )
+
+
+def _has_lost_journal(context: Context, store: PartitionStore, row: Invocation) -> bool:
+    """Returns whether a caller's runs no longer show what a retry does, or did, with its calls."""
+    runs = (row, *(each for _, each in _reruns(store, row)))
+    return any(evidence.has_lost_journal(context, each) for each in runs)
 
 
 def _is_replacement(store: PartitionStore, row: Invocation, query: _Query) -> bool:
@@ -366,8 +420,8 @@ def _is_replacement(store: PartitionStore, row: Invocation, query: _Query) -> bo
     return _command_number(store, row, query, needs_number=True) is None
 
 
-async def _has_started_over(context: Context, row: Invocation, query: _Query) -> bool:
-    """Returns whether a caller has been rerun from the start, or called again by such a rerun."""
+async def _may_have_started_over(context: Context, row: Invocation, query: _Query) -> bool:
+    """Returns whether a caller was rerun from the start, or may have been called again by one."""
     store = context.gateway.store(partition_key_of(query.call.caller))
     is_restarted = any(not kept_commands(each) for _, each in _reruns(store, row))
     if is_restarted or _is_discarded_in_place(store, row, query):
@@ -375,9 +429,9 @@ async def _has_started_over(context: Context, row: Invocation, query: _Query) ->
     id, original = find_original(store, query.call.caller, row)
     for call in calls_of(context, id, original)[0] if query.depth < _DEPTH_MAX else ():
         above = await find_repetition(context, call, original, query.is_stopped, query.depth + 1)
-        if above.state == "done":
+        if above.state == "done" or above.is_unverified:
             return True
-    return False
+    return has_lost_callers(context, id, original)
 
 
 def _as_compensation(context: Context, row: Invocation, query: _Query) -> Repetition | None:

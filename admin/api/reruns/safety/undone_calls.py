@@ -4,22 +4,31 @@ A workflow runs only once, and so does a call with an idempotency key. A rerun t
 call gets the old result, and would confirm a booking that has been cancelled. The call and the saga
 may each be in a descendant, so the search follows every call that the rerun would repeat. Only a
 partition's leader can read a journal, so other nodes use an internal route.
+
+The same search finds the calls that have expired, to which the rerun could no longer attach.
 """
 
 import asyncio
 from typing import Literal, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
-from perdure.admin.api.reruns.safety.compensations import is_cleanup_run, kept_commands
+from perdure.admin.api.reruns.safety import evidence
+from perdure.admin.api.reruns.safety.compensations import (
+    BUILTIN_PREFIX,
+    is_cleanup_run,
+    kept_commands,
+    read_operations,
+)
 from perdure.admin.api.reruns.safety.rerun_points import undone_entries
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.commands.apply_version import RERUNS_AWAIT_CLEANUP
-from perdure.engine.invocations.children import calls_in
+from perdure.engine.invocations.children import RecordedCall, calls_in
 from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.tables.invocations import (
     Completed,
@@ -42,11 +51,14 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     """A call that an invocation has made.
 
     `undone_at_ms` is the time by which a saga had compensated the call, or 0 if none has.
+    `target` is empty if the callee's expiry doesn't matter, and before release 0.13.0.
     """
 
     callee: str
     has_idempotency_key: bool
     undone_at_ms: int
+    target: str = ""
+    has_succeeded: bool = False
 
 
 class LatestRun(msgspec.Struct, frozen=True):
@@ -54,6 +66,7 @@ class LatestRun(msgspec.Struct, frozen=True):
 
     `keeps_earlier_work` is true if the run, or its retry, builds on the work of an earlier run.
     `id` is empty if the invocation is missing, or if the node runs a release before 0.9.0.
+    `has_expired` is true if it is archived, and `has_lost_calls` if its journal is gone.
     """
 
     kind: Literal["missing", "call", "workflow", "reusable_workflow"] = "missing"
@@ -65,6 +78,17 @@ class LatestRun(msgspec.Struct, frozen=True):
     keeps_earlier_work: bool = False
     calls: tuple[OutgoingCall, ...] = ()
     id: str = ""
+    has_expired: bool = False
+    has_lost_calls: bool = False
+
+
+class ExpiredCalls(NamedTuple):
+    """The targets of the calls that a rerun would repeat, and whose callees may have expired."""
+
+    # These would have run only once.
+    workflows_and_keyed: list[str]
+    # These run again in any case, but nothing shows which calls they have made in turn.
+    ordinary: list[str]
 
 
 class _Visit(NamedTuple):
@@ -85,6 +109,8 @@ class _Findings(NamedTuple):
     at_risk: list[str]
     # Descendants and earlier reruns that are cleaning up, and that the rerun wouldn't wait for.
     unawaited: list[str]
+    # The calls whose callees are gone or archived, or have lost their journals.
+    absent: list[tuple[OutgoingCall, LatestRun]]
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -111,7 +137,7 @@ async def check_undone_calls(
         Unprocessable: It would.
         PerdureError: A descendant's partition can't be read.
     """
-    undone, partly_redone, at_risk, unawaited = await _find_undone(context, target, cut)
+    undone, partly_redone, at_risk, unawaited, _ = await _find_undone(context, target, cut)
     if undone:
         calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
         ids = " ".join(undone[:_IDS_SHOWN_MAX])
@@ -143,13 +169,38 @@ async def check_undone_calls(
         )
 
 
+async def find_expired_calls(
+    context: Context, target: InvocationId, row: Invocation, cut: int
+) -> ExpiredCalls:
+    """Returns the expired calls, at any depth, that a rerun that retains ``cut`` entries repeats.
+
+    Raises:
+        PerdureError: A descendant's partition can't be read.
+    """
+    found = ExpiredCalls([], [])
+    if not evidence.may_have_expired(context, target, row):
+        return found
+    for call, run in (await _find_undone(context, target, cut)).absent:
+        is_missing, service = run.kind == "missing", call.target.partition("/")[0]
+        runs_once = evidence.runs_only_once(context, call.target, has_key=call.has_idempotency_key)
+        if is_missing and call.undone_at_ms and (call.has_succeeded or not runs_once):
+            continue  # Work that has been compensated is meant to run again.
+        if runs_once and (is_missing or run.has_expired):
+            # Otherwise, an operator has purged it so that it runs again.
+            if evidence.may_have_expired(context, target, row, service):
+                found.workflows_and_keyed.append(call.target)
+        elif is_missing or run.has_lost_calls:
+            found.ordinary.append(call.target)
+    return found
+
+
 async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Findings:
     """Returns the attached callees that have been compensated, and those that may yet be."""
     store = context.gateway.store(partition_key_of(target))
     # Until the upgrade is complete, other nodes may lack the route.
     asks_others = store.apply_version >= RERUNS_AWAIT_CLEANUP
     calls = _calls_of(store, target, cut)
-    pending, found = [_Visit(call, is_direct=True) for call in calls], _Findings([], [], [], [])
+    pending, found = [_Visit(call, is_direct=True) for call in calls], _Findings([], [], [], [], [])
     row = store.invocations.get(target)
     if isinstance(row, Completed) and row.rerun_as is not None:  # It may have undone them again.
         latest, discarded = _read_local(store, target), {each.callee for each in calls}
@@ -170,7 +221,11 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
             # The wait also misses a callee's rerun, because the original call has already ended.
             if run.is_cancelling and (is_detached or run.is_rerun or (run.calls and not is_direct)):
                 found.unawaited.append(run.id or call.callee)
-            if _attaches(call, run, is_direct):
+            attaches = _attaches(call, run, is_direct)
+            hides_calls = run.has_lost_calls and not (attaches or call.undone_at_ms)
+            if call.target and (run.kind == "missing" or run.has_expired or hides_calls):
+                found.absent.append((call, run))
+            if attaches:
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
                     found.at_risk.append(call.callee)
                 if call.undone_at_ms and run.keeps_earlier_work:
@@ -183,7 +238,7 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
             is_cancelled = run.is_cancelling or (interrupts and is_direct and run.is_unfinished)
             for inner in run.calls:
                 at_ms = max(call.undone_at_ms, inner.undone_at_ms)
-                repeated = msgspec.structs.replace(inner, undone_at_ms=at_ms)
+                repeated = replace(inner, undone_at_ms=at_ms, target=call.target and inner.target)
                 entry = _Visit(
                     repeated,
                     is_direct=False,
@@ -222,6 +277,7 @@ async def _read(context: Context, call: OutgoingCall, asks_others: bool) -> Late
 def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
     if (row := store.invocations.get(id)) is None:
         return LatestRun()
+    has_expired = evidence.counts_as_expired(row)
     while isinstance(row, Completed) and row.rerun_as is not None:
         if (rerun := store.invocations.get(row.rerun_as)) is None:
             break
@@ -236,11 +292,13 @@ def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
         keeps_earlier_work=_keeps_earlier_work(store, id, row),
         calls=_calls_of(store, id, 1),
         id=format_invocation_id(id),
+        has_expired=has_expired,
+        has_lost_calls=isinstance(row, Completed) and not row.progress.journal_length,
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return run
     kind = "reusable_workflow" if store.workflow_uses.get(id) else "workflow"
-    return msgspec.structs.replace(run, kind=kind)
+    return replace(run, kind=kind)
 
 
 def _keeps_earlier_work(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
@@ -254,12 +312,26 @@ def _keeps_earlier_work(store: PartitionStore, id: InvocationId, row: Invocation
 def _calls_of(store: PartitionStore, id: InvocationId, cut: int) -> tuple[OutgoingCall, ...]:
     """Returns the calls from entry ``cut`` on, except those to another caller's workflow."""
     journal = [entry for _, entry in store.journal.scan(id)]
-    undone = undone_entries(journal)
+    undone, is_running = (
+        undone_entries(journal),
+        not isinstance(store.invocations.get(id), Completed),
+    )
+    # A block that runs again has new work to compensate, if it fails again.
+    operations = read_operations(journal) if undone and min(undone) >= cut else ()
+    compensations = {each.entry for each in operations if each.is_compensation}
+
+    def may_expire(call: RecordedCall) -> bool:
+        is_on_its_way = is_running and not call.is_send and call.result is None
+        is_builtin = call.target.startswith(BUILTIN_PREFIX)
+        return not (is_on_its_way or is_builtin or call.index in compensations)
+
     return tuple(
         OutgoingCall(
             format_invocation_id(call.callee),
             call.has_idempotency_key,
             journal[-1].appended_at_ms if call.index in undone else 0,
+            call.target if may_expire(call) else "",
+            has_succeeded=call.result is not None and not call.result.HasField("failure"),
         )
         for call in calls_in(journal)
         if call.index >= cut

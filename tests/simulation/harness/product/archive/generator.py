@@ -4,7 +4,6 @@ import random
 from typing import get_args
 
 from tests.simulation.harness.product.archive import stories as s
-from tests.simulation.harness.product.archive.world import RETENTION_HOURS
 
 SETTINGS: dict[s.Setting, int] = {"unset": 5, "3d": 2, "12d": 2, "0s": 1, "only another": 1}
 """The weight of each setting."""
@@ -34,7 +33,7 @@ def _draw_story(dice: random.Random, visits: tuple[s.Visit, ...]) -> s.Story:
     opening: list[s.Action] = [_draw_call(dice, shape)]
     if shape == "workflow" and dice.random() < 0.4:
         opening.insert(0, s.Approve())
-    rest = (_draw_action(dice, shape, visit) for visit in visits[len(opening) :])
+    rest = (_draw_action(dice, shape) for _ in visits[len(opening) :])
     return s.Story(shape, (*opening, *rest))
 
 
@@ -44,11 +43,8 @@ def _draw_call(dice: random.Random, shape: s.Shape) -> s.Call:
     return s.Call("fails" if dice.random() < 0.8 else "succeeds", dice.random() < 0.3)
 
 
-def _draw_action(dice: random.Random, shape: s.Shape, visit: s.Visit) -> s.Action | None:
-    # A rerun that fails on the first day outlives its child workflow before it is archived. If it
-    # is started over in that time, the child runs again.
-    may_outlive_child = shape == "parent" and visit.ticks * s.TICK_HOURS < RETENTION_HOURS
-    fails_again = not may_outlive_child and dice.random() < 0.3
+def _draw_action(dice: random.Random, shape: s.Shape) -> s.Action | None:
+    fails_again = dice.random() < 0.3
     weights: dict[s.Action | None, int] = {
         None: 2,
         _draw_call(dice, shape): 4,

@@ -2,9 +2,8 @@
 
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
-from msgspec.structs import replace
 from tests.simulation.harness.product.archive import stories as s
 from tests.simulation.harness.product.archive import tenant
 from tests.simulation.harness.product.archive.simulation import COUNTED, EXPIRES
@@ -21,7 +20,6 @@ from perdure.node.partition import gateway
 
 _FAIL = s.Call()
 _archive = archive.archive
-_without_caller = repeated_calls._without_caller
 
 
 def _skipping(owner: object, name: str) -> Patch:
@@ -99,17 +97,13 @@ MUTATIONS = [
     Mutation(
         tenant.ONCE,
         "an archived call whose caller has expired was handled",
-        patch.object(
-            repeated_calls,
-            "_without_caller",
-            lambda query: _without_caller(replace(query, is_archived=False)),
-        ),
+        patch.object(repeated_calls, "_without_caller", lambda *_: repeated_calls.NEVER),
         _daily("fallback", _FAIL, s.Retry()),
     ),
     Mutation(
         tenant.ONCE,
         "an archived failure that made calls isn't started over",
-        patch.object(retries, "has_expired_calls", lambda *_: False),
+        patch.object(retries, "find_expired_calls", AsyncMock(return_value=())),
         _daily("parent", _FAIL, s.Retry(from_failure=False)),
     ),
     Mutation(
