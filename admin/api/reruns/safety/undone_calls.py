@@ -52,13 +52,14 @@ class OutgoingCall(msgspec.Struct, frozen=True):
 
     `undone_at_ms` is the time by which a saga had compensated the call, or 0 if none has.
     `target` is empty if the callee's expiry doesn't matter, and before release 0.13.0.
+    `has_succeeded` is null for a send.
     """
 
     callee: str
     has_idempotency_key: bool
     undone_at_ms: int
     target: str = ""
-    has_succeeded: bool = False
+    has_succeeded: bool | None = None
 
 
 class LatestRun(msgspec.Struct, frozen=True):
@@ -183,8 +184,10 @@ async def find_expired_calls(
     for call, run in (await _find_undone(context, target, cut)).absent:
         is_missing, service = run.kind == "missing", call.target.partition("/")[0]
         runs_once = evidence.runs_only_once(context, call.target, has_key=call.has_idempotency_key)
-        if is_missing and call.undone_at_ms and (call.has_succeeded or not runs_once):
-            continue  # Work that has been compensated is meant to run again.
+        # Compensated work is meant to run again, but no saga undoes the first steps of a failure.
+        is_whole = not runs_once if call.has_succeeded is None else call.has_succeeded
+        if call.undone_at_ms and is_whole and not run.has_expired:
+            continue
         if runs_once and (is_missing or run.has_expired):
             # Otherwise, an operator has purged it so that it runs again.
             if evidence.may_have_expired(context, target, row, service):
@@ -222,7 +225,7 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
             if run.is_cancelling and (is_detached or run.is_rerun or (run.calls and not is_direct)):
                 found.unawaited.append(run.id or call.callee)
             attaches = _attaches(call, run, is_direct)
-            hides_calls = run.has_lost_calls and not (attaches or call.undone_at_ms)
+            hides_calls = run.has_lost_calls and (run.has_failed or not attaches)
             if call.target and (run.kind == "missing" or run.has_expired or hides_calls):
                 found.absent.append((call, run))
             if attaches:
@@ -331,7 +334,9 @@ def _calls_of(store: PartitionStore, id: InvocationId, cut: int) -> tuple[Outgoi
             call.has_idempotency_key,
             journal[-1].appended_at_ms if call.index in undone else 0,
             call.target if may_expire(call) else "",
-            has_succeeded=call.result is not None and not call.result.HasField("failure"),
+            None
+            if call.is_send
+            else call.result is not None and not call.result.HasField("failure"),
         )
         for call in calls_in(journal)
         if call.index >= cut

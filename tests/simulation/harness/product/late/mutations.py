@@ -210,6 +210,19 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
     "a call outlives its caller without being archived": _tell(
         Try(2, (Call(3, (_FAIL,), "workflow"),), (Book(4),)), retention=Retention(workflow=30)
     ),
+    "the call around an archived child expires in a compensated saga": _tell(
+        Saga(2, (Book(3), Call(4, (Call(5, (_FAIL,), "workflow"),)))),
+        target="object",
+        retention=Retention(service_journal=3),
+        earlier=(EarlierRetry(49),),
+        way="rerun",
+    ),
+    "a failed child can no longer be retried": _tell(
+        Saga(2, (Book(3, refund=_BROKEN), Call(4, (_FAIL,), "workflow"))),
+        retention=Retention(service=30, workflow=30, service_journal=30, workflow_journal=3),
+        earlier=(EarlierRetry(49),),
+        way="start over",
+    ),
     "a child's failed compensation outlives its journal": _tell(
         Call(2, (_INCOMPLETE_SAGA,), "workflow"), retention=Retention(workflow=30), way="start over"
     ),
