@@ -248,7 +248,7 @@ def _read_order(context: CliContext, ids: list[str]) -> dict[str, str]:
 def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:
     for reason, rows in _by_reason(skipped).items():
         print_message(f"{len(rows)} skipped: {reason}")
-        _show_list([row["invocation_id"] for row in rows if row.get("needs_review")])
+        _show_list([row for row in rows if row.get("needs_review")])
         if kind := rows[0].get("include"):
             print_message(f"  To include them: {_command_including(str(kind))}")
     for reason, rows in _by_reason(warnings).items():
@@ -257,14 +257,14 @@ def _show_notes(skipped: list[Document], warnings: list[Document]) -> None:
             for target in dict.fromkeys(row["target"] for row in rows):
                 print_message(f"  {target}")
         else:
-            _show_list([f"{row['invocation_id']}  {row['target']}" for row in rows])
+            _show_list(rows)
 
 
-def _show_list(items: list[object]) -> None:
-    for item in items[:_SHOWN_MAX]:
-        print_message(f"  {item}")
-    if len(items) > _SHOWN_MAX:
-        print_message(f"  and {len(items) - _SHOWN_MAX} more (--json lists them all)")
+def _show_list(rows: list[Document]) -> None:
+    for row in rows[:_SHOWN_MAX]:
+        print_message(f"  {row['invocation_id']}  {row.get('target', '')}".rstrip())
+    if len(rows) > _SHOWN_MAX:
+        print_message(f"  and {len(rows) - _SHOWN_MAX} more (--json lists them all)")
 
 
 def _by_reason(rows: list[Document]) -> dict[object, list[Document]]:

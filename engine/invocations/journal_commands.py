@@ -67,6 +67,7 @@ from perdure.engine.tables.invocations import (
     is_root,
 )
 from perdure.engine.tables.journal import CallInfo, joined_suffix
+from perdure.engine.tables.saga_handlers import add_handler_call
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto import service_pb2 as pb
@@ -356,6 +357,8 @@ def _invoke_child(
     )
     if store.apply_version < LIFECYCLE:
         child = without_cleanup_mark(child)
+    if store.apply_version >= RETRY_EVIDENCE:
+        add_handler_call(store, invocation.spec.target.handler_name(), child.target.handler_name())
     invocation.context.send(call.child, child)
 
 

@@ -413,7 +413,10 @@ async def _read_facts(
     was_awaited = spec.prefix is not None and spec.prefix.was_awaited
     starter = await _examine_starter(context, id, row) if was_awaited else NEVER
     others = [each for call, each in found.items() if not (each.is_handled or call in repeated)]
-    is_unwanted = (is_complete or starter.is_handled) and not others
+    is_caller_missing = any(each.is_missing for each in (*found.values(), starter))
+    # A missing caller may be the only one that the invocation had.
+    may_be_complete = is_complete or (is_caller_missing and summary is None)
+    is_unwanted = (may_be_complete or starter.is_handled) and not others
     # Unless all of its calls can be left to their callers, it is retried whatever those have done.
     unverified = [
         each for each in found.values() if each.is_unverified and (is_complete or is_divisible)
@@ -421,7 +424,7 @@ async def _read_facts(
     is_cut_off = has_lost_callers(context, id, original)
     facts = replace(
         _read_own_facts(context, target, row),
-        is_caller_missing=any(each.is_missing for each in (*found.values(), starter)),
+        is_caller_missing=is_caller_missing,
         has_lost_caller=is_cut_off or any(not each.is_handled for each in unverified),
         may_be_repeated=is_cut_off or bool(unverified),
         repetition=combine([*repeated.values()]).state if is_repeated else "never",

@@ -90,6 +90,10 @@ CONTINUING_SKIP_REASONS: dict[SkipCode, str] = SKIP_REASONS | {
     "ended before the block began, its work is kept, and `--include saga_succeeded` is safe. If it "
     "is inside the block or one of the block's calls, its work would be repeated",
 }
+_LOST_CALLER = (
+    "one of its callers, or that caller's journal, has expired. The caller may have undone related "
+    "work or repeated the call, so check that it is still needed"
+)
 _MISSING_CALLER = "its caller is no longer retained, and may have failed or carried on without it"
 _EXPIRED_CALLS = (
     "a call that it would repeat has expired, so a workflow or a call with an idempotency key "
@@ -230,10 +234,7 @@ def explain_skip(facts: Facts, skip: SkipCode | None) -> str:
                 "invocations rerun --from-step`"
             )
         case "unverified" if facts.has_lost_caller:
-            return (
-                "one of its callers, or that caller's journal, has expired. The caller may have "
-                "undone related work or repeated the call, so check that it is still needed"
-            )
+            return _LOST_CALLER
         case "unverified" if facts.has_expired_calls:
             advice = ": use `--from-failure` to keep their results" if facts.can_continue else ""
             return _EXPIRED_CALLS + advice
@@ -247,3 +248,5 @@ def list_overridden(facts: Facts) -> Iterator[tuple[str, str]]:
         yield "handled", f"{_MISSING_CALLER}, so the work may be unwanted or done twice"
     elif facts.is_caller_skipped:
         yield "handled", SKIP_REASONS["caller_skipped"]
+    if facts.has_lost_caller:
+        yield "lost_caller", _LOST_CALLER

@@ -302,11 +302,14 @@ async def _check_expired(
             "again. To keep its result, rerun from a later step. If it is safe to repeat, use "
             "--force (force=True in Python)"
         )
+    if not ordinary:
+        return []
     reason = (
-        "the call to {} has expired, and can't be checked. Any workflow or call with an "
-        "idempotency key inside it runs again, as does work that it failed to compensate"
+        f"the rerun repeats calls that have expired and can't be checked ({len(ordinary)} in all, "
+        f"including {ordinary[0]}). Any workflow or call with an idempotency key inside them runs "
+        "again too, as does work that they failed to compensate"
     )
-    return [Risk("expired_calls", reason.format(ordinary[0]))] if ordinary else []
+    return [Risk("expired_calls", reason)]
 
 
 def _plan(

@@ -106,6 +106,8 @@ class Survey(msgspec.Struct):
     unreported: set[str] = set()
     # The handlers of the failed calls whose journals are gone.
     lost_failures: set[str] = set()
+    # The handlers of the calls whose own calls can no longer all be found.
+    lost_callers: set[str] = set()
 
     @property
     def cleanup(self) -> Literal["done", "due", "running", "stuck"]:
@@ -202,6 +204,8 @@ def _add_sagas(found: Survey, trace: CallTrace, work: InvocationWork, *, is_targ
     # A rerun from a step replays the sagas, and reports on them itself.
     if has_gap or (work.was_cut_short and work.saga != "resumed"):
         found.unreported.add(handler)
+    if has_gap:
+        found.lost_callers.add(handler)
     if trace.failure == "failed" and not work.has_journal:
         found.lost_failures.add(handler)
 

@@ -1,6 +1,7 @@
 """Decides whether a run without a report on its sagas may have left work that still stands.
 
-That depends on whether its handler has ever opened a saga, in any partition.
+That depends on whether its handler has ever opened a saga, in any partition. If its journal is
+gone, the handlers that it may have called count too.
 """
 
 from collections.abc import Collection
@@ -14,7 +15,11 @@ from perdure.admin.api.http.scatter import query_partitions
 from perdure.admin.api.http.table_scan import store_of
 from perdure.admin.api.reruns.safety.descendants import Survey
 from perdure.core.ids import PartitionId
-from perdure.engine.tables.saga_handlers import handler_digest, list_saga_handlers
+from perdure.engine.tables.saga_handlers import (
+    handler_digest,
+    list_handler_calls,
+    list_saga_handlers,
+)
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.catalogue import Catalogue
 
@@ -23,10 +28,14 @@ ROUTES = Routes("invocations")
 
 
 class SagaHandlers(msgspec.Struct, frozen=True):
-    """The handlers that have opened a saga. `is_complete` is false if a partition is missing."""
+    """The handlers that have opened a saga. `is_complete` is false if a partition is missing.
+
+    `calls` pairs each handler with those that it has called, since apply version 13.
+    """
 
     digests: tuple[str, ...] = ()
     is_complete: bool = False
+    calls: tuple[tuple[str, str], ...] = ()
 
 
 @ROUTES.add(
@@ -41,21 +50,34 @@ async def read_saga_handlers(context: Context, query: dict[str, str]) -> SagaHan
     """Combines the sets of all partitions, unless ``query`` selects one."""
 
     async def read(partition: int) -> SagaHandlers:
-        return SagaHandlers((*list_saga_handlers(store_of(context, PartitionId(partition))),), True)
+        store = store_of(context, PartitionId(partition))
+        return SagaHandlers((*list_saga_handlers(store),), True, (*list_handler_calls(store),))
 
     parts = await query_partitions(context, _PATH, SagaHandlers, query, read_local=read)
     digests = {digest for part in parts.results.values() for digest in part.digests}
-    return SagaHandlers((*sorted(digests),), is_complete=not parts.missing)
+    calls = {call for part in parts.results.values() for call in part.calls}
+    return SagaHandlers((*sorted(digests),), not parts.missing, (*sorted(calls),))
 
 
 def may_hide_saga(work: Survey, known: SagaHandlers, catalogue: Catalogue) -> bool:
     """Returns whether any of the surveyed runs may have had a saga that nothing reports."""
     # A failure may have come from a nested call, which can no longer be found.
     handlers = work.unreported | _list_programs(work.lost_failures, catalogue)
-    if any(handler_digest(each) in known.digests for each in handlers):
+    digests = {*map(handler_digest, handlers), *_list_callees(work.lost_callers, known)}
+    if not digests.isdisjoint(known.digests):
         return True
     routes = (catalogue.latest(*each.rsplit("/", 1)) for each in handlers)
     return not known.is_complete and any(each is None or each.is_perdure_sdk for each in routes)
+
+
+def _list_callees(handlers: Collection[str], known: SagaHandlers) -> set[str]:
+    """Returns the digests of ``handlers``, and of all that they have called at any depth."""
+    found: set[str] = set()
+    callers = {*map(handler_digest, handlers)}
+    while callers:
+        found |= callers
+        callers = {callee for caller, callee in known.calls if caller in callers} - found
+    return found
 
 
 def _list_programs(handlers: Collection[str], catalogue: Catalogue) -> set[str]:

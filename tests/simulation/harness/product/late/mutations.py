@@ -217,6 +217,14 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
         earlier=(EarlierRetry(49),),
         way="rerun",
     ),
+    "a saga has succeeded far below a compensated call": _tell(
+        Saga(2, (Call(3, (Call(4, (Saga(5, (Book(6),)),)),), "object"), _FAIL))
+    ),
+    "a newcomer replaces the caller of a keyed call that has continued": Scenario(
+        stories=(Story(Call(1, (Call(2, (_FAIL,), sharing="idempotency"),), "workflow", key=3)),),
+        earlier=(EarlierRetry(from_failure=True),),
+        newcomers=(Story(Call(4, target="workflow", key=3)),),
+    ),
     "a failed child can no longer be retried": _tell(
         Saga(2, (Book(3, refund=_BROKEN), Call(4, (_FAIL,), "workflow"))),
         retention=Retention(service=30, workflow=30, service_journal=30, workflow_journal=3),
