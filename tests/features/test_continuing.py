@@ -284,6 +284,12 @@ async def call_in_saga() -> None:
         await order("plain")
 
 
+async def compensated_call_in_saga() -> None:
+    async with Saga() as saga:
+        saga.undo(do, "release")
+        await order("compensated")
+
+
 async def workflow_in_saga() -> None:
     async with Saga() as saga:
         saga.undo(do, "refund")
@@ -603,6 +609,16 @@ def test_failed_compensation_finishes_first(durable, way):
     assert done[-5:] == ["quote", "charge", "refund", "charge", "mail"]
     assert statuses(durable)["succeeded"] == 1 + (way == "compensated_call")
     assert keys["refund"] == keys["refund"][:1] * 2
+
+
+@pytest.mark.warns("compensation do failed|no refund yet")
+def test_caller_waits_for_a_call_that_has_resumed_its_saga(durable):
+    outages.add("refund")
+    fail(durable, order, "compensated_call_in_saga")
+    outages.clear()
+    stalls.add("refund")
+    report = durable.client.list(status="failed").retry(from_failure=True)
+    assert (report.done, needing_review(report)) == (0, {"compensating"})
 
 
 @pytest.mark.warns("compensation .* failed")

@@ -343,13 +343,15 @@ def _add_survey(
     """Adds the facts about the work that a retry would repeat."""
     # Until the upgrade is complete, no handlers are recorded, and other nodes may lack the route.
     knows_handlers, catalogue = store.apply_version >= SAGA_HANDLERS, context.registry.catalogue
+    # A saga that has resumed under its own ID looks like any other running call.
+    is_resuming = work.cleanup == "done" and not work.unfinished.isdisjoint(options.resumed_ids)
     return replace(
         facts,
         has_started_step=work.has_started_step,
         may_hide_step=work.has_gaps and options.uses_at_most_once,
         has_succeeded_saga=work.has_succeeded_saga,
         may_hide_saga=knows_handlers and may_hide_saga(work, options.saga_handlers, catalogue),
-        cleanup=work.cleanup,
+        cleanup="running" if is_resuming else work.cleanup,
     )
 
 

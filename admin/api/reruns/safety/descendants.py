@@ -108,6 +108,8 @@ class Survey(msgspec.Struct):
     lost_failures: set[str] = set()
     # The handlers of the calls whose own calls can no longer all be found.
     lost_callers: set[str] = set()
+    # The IDs of the ordinary calls that are still running.
+    unfinished: set[str] = set()
 
     @property
     def cleanup(self) -> Literal["done", "due", "running", "stuck"]:
@@ -213,7 +215,7 @@ def _add_sagas(found: Survey, trace: CallTrace, work: InvocationWork, *, is_targ
 def _add_cleanup(found: Survey, id: str, role: _Role, work: InvocationWork) -> None:
     match role, work.state:
         case ("call", "unfinished"):
-            pass
+            found.unfinished.add(id)
         case (_, "unfinished" | "cancelling"):
             found.is_cleaning_up = True
         case ("compensation" | "failed_compensation", "failed"):

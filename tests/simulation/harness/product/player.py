@@ -23,6 +23,7 @@ _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and bac
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
 _EXPIRY_PERIODS_MAX = 3  # some keys are checked only once in each retention period
+_ARCHIVE_S = 7 * 24 * 3600
 # Objects, promises of workflows that never ran, configuration and bookkeeping don't expire. Old
 # statistics are deleted only when a later invocation ends.
 PERMANENT_TABLES = frozenset(
@@ -208,6 +209,9 @@ async def _await_expiry(backend: Backend) -> list[str]:
     for _ in range(_EXPIRY_PERIODS_MAX):
         await asyncio.sleep(RETENTION_S + 30)
         remaining = sorted(set(tables_containing(backend.stores())) - PERMANENT_TABLES)
+        if remaining == ["EXPIRIES", "FAILED_CALLERS"]:
+            # A caller is remembered for as long as a failed call to a built-in service is archived.
+            await backend.skip_time(_ARCHIVE_S)
         if not remaining:
             break
     return remaining

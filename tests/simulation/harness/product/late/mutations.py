@@ -31,6 +31,7 @@ _FAIL, _FAILING_CALL = Book(90, _BROKEN), Call(91, (Book(92, _BROKEN),))
 _FAILING_SEND = Call(91, (Book(92, _BROKEN),), mode="send")
 _CHILD = Call(93, (Book(94),), "workflow")
 _INCOMPLETE_SAGA = Saga(95, (Book(96, refund=_BROKEN), _FAIL))
+_SLOWLY_UNDONE = Saga(97, (Book(98, refunds_by_call=True), Book(99, _BROKEN, _BROKEN)))
 _AGAIN = (EarlierRetry(20, from_failure=True),)
 _WRITES = (
     Story(Call(1, (Write(2, _BROKEN),), "object", key=9)),
@@ -224,6 +225,9 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
         stories=(Story(Call(1, (Call(2, (_FAIL,), sharing="idempotency"),), "workflow", key=3)),),
         earlier=(EarlierRetry(from_failure=True),),
         newcomers=(Story(Call(4, target="workflow", key=3)),),
+    ),
+    "a nested call is between the compensations of its resumed saga": _tell(
+        Call(2, (Saga(3, (Book(4, refunds_by_call=True), Call(5, (_SLOWLY_UNDONE,)))),))
     ),
     "a failed child can no longer be retried": _tell(
         Saga(2, (Book(3, refund=_BROKEN), Call(4, (_FAIL,), "workflow"))),
