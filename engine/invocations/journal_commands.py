@@ -67,7 +67,7 @@ from perdure.engine.tables.invocations import (
     is_root,
 )
 from perdure.engine.tables.journal import CallInfo, joined_suffix
-from perdure.engine.tables.saga_handlers import add_handler_call
+from perdure.engine.tables.saga_handlers import RUNS_ONCE, add_handler_call
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto import service_pb2 as pb
@@ -358,7 +358,10 @@ def _invoke_child(
     if store.apply_version < LIFECYCLE:
         child = without_cleanup_mark(child)
     if store.apply_version >= RETRY_EVIDENCE:
-        add_handler_call(store, invocation.spec.target.handler_name(), child.target.handler_name())
+        caller = invocation.spec.target.handler_name()
+        add_handler_call(store, caller, child.target.handler_name())
+        if child.idempotency_key is not None or call.kind == HandlerKind.WORKFLOW_RUN:
+            add_handler_call(store, caller, RUNS_ONCE)
     invocation.context.send(call.child, child)
 
 

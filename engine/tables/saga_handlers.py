@@ -12,6 +12,8 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 SAGA_HANDLER_PREFIX = b"saga"
 HANDLER_CALL_PREFIX = b"callee"
+RUNS_ONCE = "once"
+"""Recorded as a further callee of a handler that calls a workflow, or uses an idempotency key."""
 
 
 @lru_cache(maxsize=4096)

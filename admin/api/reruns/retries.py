@@ -52,7 +52,7 @@ from perdure.admin.api.reruns.safety.repeated_calls import (
 )
 from perdure.admin.api.reruns.safety.rerun_points import find_cut
 from perdure.admin.api.reruns.safety.undone_calls import find_expired_calls
-from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga
+from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga, may_hide_unique_calls
 from perdure.admin.api.reruns.starting import Retry, prepare_retry, start_retry
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
@@ -214,7 +214,7 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
         return _with_owed_cleanup(verdict, read_saga(store, target, row).state)
     # These facts are expensive, so they come last.
     found = await _survey_repeated(context, target, row, point)
-    facts = await _add_expired_calls(facts, context, target, row, point)
+    facts = await _add_expired_calls(facts, context, target, row, point, options)
     verdict = _judge(context, target, row, verdict, facts, found, sagas, options)
     if verdict.skip is not None:
         return verdict
@@ -252,12 +252,23 @@ async def _survey_repeated(
 
 
 async def _add_expired_calls(
-    facts: Facts, context: Context, target: InvocationId, row: Completed, point: FailurePoint | None
+    facts: Facts,
+    context: Context,
+    target: InvocationId,
+    row: Completed,
+    point: FailurePoint | None,
+    options: RetryOptions,
 ) -> Facts:
     if point is not None and not point.restarts_saga:
         return facts
     expired = await find_expired_calls(context, target, row, 1 if point is None else point.cut)
-    return replace(facts, has_expired_calls=any(expired))
+    handlers = {
+        f"{each.partition('/')[0]}/{each.rpartition('/')[2]}" for each in expired.compensated
+    }
+    may_hide = may_hide_unique_calls(handlers, options.saga_handlers)
+    return replace(
+        facts, has_expired_calls=bool(may_hide or expired.workflows_and_keyed or expired.ordinary)
+    )
 
 
 def _judge(

@@ -90,6 +90,8 @@ class ExpiredCalls(NamedTuple):
     workflows_and_keyed: list[str]
     # These run again in any case, but nothing shows which calls they have made in turn.
     ordinary: list[str]
+    # These are meant to run again, but may hide a failed workflow or keyed call that isn't.
+    compensated: list[str]
 
 
 class _Visit(NamedTuple):
@@ -178,7 +180,7 @@ async def find_expired_calls(
     Raises:
         PerdureError: A descendant's partition can't be read.
     """
-    found = ExpiredCalls([], [])
+    found = ExpiredCalls([], [], [])
     if not evidence.may_have_expired(context, target, row):
         return found
     for call, run in (await _find_undone(context, target, cut)).absent:
@@ -187,8 +189,8 @@ async def find_expired_calls(
         # Compensated work is meant to run again, but no saga undoes the first steps of a failure.
         is_whole = not runs_once if call.has_succeeded is None else call.has_succeeded
         if call.undone_at_ms and is_whole and not run.has_expired:
-            continue
-        if runs_once and (is_missing or run.has_expired):
+            found.compensated.append(call.target)
+        elif runs_once and (is_missing or run.has_expired):
             # Otherwise, an operator has purged it so that it runs again.
             if evidence.may_have_expired(context, target, row, service):
                 found.workflows_and_keyed.append(call.target)

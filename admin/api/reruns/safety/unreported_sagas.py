@@ -16,6 +16,7 @@ from perdure.admin.api.http.table_scan import store_of
 from perdure.admin.api.reruns.safety.descendants import Survey
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.saga_handlers import (
+    RUNS_ONCE,
     handler_digest,
     list_handler_calls,
     list_saga_handlers,
@@ -68,6 +69,13 @@ def may_hide_saga(work: Survey, known: SagaHandlers, catalogue: Catalogue) -> bo
         return True
     routes = (catalogue.latest(*each.rsplit("/", 1)) for each in handlers)
     return not known.is_complete and any(each is None or each.is_perdure_sdk for each in routes)
+
+
+def may_hide_unique_calls(handlers: Collection[str], known: SagaHandlers) -> bool:
+    """Returns whether expired runs of ``handlers`` may have led to a call that runs only once."""
+    if handlers and not known.is_complete:
+        return True
+    return handler_digest(RUNS_ONCE) in _list_callees(handlers, known)
 
 
 def _list_callees(handlers: Collection[str], known: SagaHandlers) -> set[str]:

@@ -156,10 +156,10 @@ class _Player:
     async def _check_expiry(self) -> None:
         await self._let_time_pass(s.Visit(_EXPIRY_TICKS))
         await self._check_statistics("30d", step_hours=24)
-        for _ in range(3):  # some keys are checked only once in each retention period
+        for _ in range(3):  # a failed caller is remembered for two periods
             tables = sorted(set(tables_containing(self._backend.stores())) - PERMANENT_TABLES)
             if not tables:
                 break
-            await self._let_time_pass(s.Visit())
+            await self._let_time_pass(s.Visit(_EXPIRY_TICKS))
         tables += (name for each in self._tenants for name in each.secrets_left())
         self._report.add(EXPIRES, iter([(not tables, tables)]))

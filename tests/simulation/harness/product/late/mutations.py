@@ -229,6 +229,16 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
     "a nested call is between the compensations of its resumed saga": _tell(
         Call(2, (Saga(3, (Book(4, refunds_by_call=True), Call(5, (_SLOWLY_UNDONE,)))),))
     ),
+    **{
+        f"a compensated call hides a failed workflow ({way})": _tell(
+            Saga(
+                2,
+                (Call(3, (Try(4, (Call(5, (_FAIL,), "workflow"),)),), "object"), Book(6, _BROKEN)),
+            ),
+            way=way,
+        )
+        for way in ("rerun", "continue")
+    },
     "a failed child can no longer be retried": _tell(
         Saga(2, (Book(3, refund=_BROKEN), Call(4, (_FAIL,), "workflow"))),
         retention=Retention(service=30, workflow=30, service_journal=30, workflow_journal=3),
