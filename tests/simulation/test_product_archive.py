@@ -6,7 +6,14 @@ from functools import cache
 import pytest
 from tests.simulation.harness.product.archive.generator import SETTINGS, generate
 from tests.simulation.harness.product.archive.simulation import INVARIANT_NAMES, simulate
-from tests.simulation.harness.product.archive.stories import Call, Retry, Scenario, Story, Visit
+from tests.simulation.harness.product.archive.stories import (
+    Call,
+    Retry,
+    ReuseChild,
+    Scenario,
+    Story,
+    Visit,
+)
 from tests.simulation.harness.product.cluster import Cluster
 from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatable
 
@@ -50,3 +57,9 @@ def test_a_failure_that_has_left_the_archive_does_not_repeat_its_child_workflow(
     report = simulate(Scenario((story,), (Visit(), Visit(), Visit(ticks=2))))
     assert not report.violations
     assert "['unverified']" in report.ledger.format()
+
+
+def test_caller_is_not_retried_once_a_newer_workflow_has_replaced_its_child():
+    story = Story("delegate", (Call(), ReuseChild(), Retry(from_failure=False)))
+    scenario = Scenario((story,), (Visit(), Visit(), Visit(ticks=2)))
+    assert not simulate(scenario).violations

@@ -85,6 +85,12 @@ def counts_as_expired(callee: Invocation) -> bool:
     return unless_archived(callee) is None or (has_failed and has_archived_work(callee))
 
 
+def is_newcomer(context: Context, service: str, called_at_ms: int, created_at_ms: int) -> bool:
+    """Returns whether the invocation with a callee's ID may have replaced an expired callee."""
+    gap_ms = created_at_ms - called_at_ms
+    return gap_ms > 0 and _may_expire_within(context, gap_ms, service)
+
+
 def runs_only_once(context: Context, target: str, *, has_key: bool) -> bool:
     """Returns whether a repeated call would have attached to its callee, had that been retained."""
     route = context.registry.catalogue.latest(target.partition("/")[0], target.rpartition("/")[2])

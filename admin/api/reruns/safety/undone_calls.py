@@ -36,6 +36,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     SourceKind,
     Started,
+    first_created_at_ms,
 )
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.permissions import Permission
@@ -60,6 +61,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     undone_at_ms: int
     target: str = ""
     has_succeeded: bool | None = None
+    made_at_ms: int = 0
 
 
 class LatestRun(msgspec.Struct, frozen=True):
@@ -81,6 +83,7 @@ class LatestRun(msgspec.Struct, frozen=True):
     id: str = ""
     has_expired: bool = False
     has_lost_calls: bool = False
+    first_created_at_ms: int = 0
 
 
 class ExpiredCalls(NamedTuple):
@@ -228,7 +231,12 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
                 found.unawaited.append(run.id or call.callee)
             attaches = _attaches(call, run, is_direct)
             hides_calls = run.has_lost_calls and (run.has_failed or not attaches)
-            if call.target and (run.kind == "missing" or run.has_expired or hides_calls):
+            service = call.target.partition("/")[0]
+            if call.target and evidence.is_newcomer(
+                context, service, call.made_at_ms, run.first_created_at_ms
+            ):
+                found.absent.append((call, replace(run, has_expired=True)))
+            elif call.target and (run.kind == "missing" or run.has_expired or hides_calls):
                 found.absent.append((call, run))
             if attaches:
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
@@ -282,7 +290,7 @@ async def _read(context: Context, call: OutgoingCall, asks_others: bool) -> Late
 def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
     if (row := store.invocations.get(id)) is None:
         return LatestRun()
-    has_expired = evidence.counts_as_expired(row)
+    has_expired, began_ms = evidence.counts_as_expired(row), first_created_at_ms(row.spec)
     while isinstance(row, Completed) and row.rerun_as is not None:
         if (rerun := store.invocations.get(row.rerun_as)) is None:
             break
@@ -299,6 +307,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> LatestRun:
         id=format_invocation_id(id),
         has_expired=has_expired,
         has_lost_calls=isinstance(row, Completed) and not row.progress.journal_length,
+        first_created_at_ms=began_ms,
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
         return run
@@ -339,6 +348,7 @@ def _calls_of(store: PartitionStore, id: InvocationId, cut: int) -> tuple[Outgoi
             None
             if call.is_send
             else call.result is not None and not call.result.HasField("failure"),
+            journal[call.index].appended_at_ms,
         )
         for call in calls_in(journal)
         if call.index >= cut

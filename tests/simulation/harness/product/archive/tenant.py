@@ -50,6 +50,7 @@ class Tenant:
         self._archived_approval: int | None = None  # set while the key's workflow has expired
         self._approved_hour = -inf  # when a handler resolved the promise, unless it is purged
         self._late_approvals: set[int] = set()  # Starting over resets them, as they follow the run.
+        self._relayed: set[int] = set()  # the orders that a handler has passed on
         self._verdicts: Callable[[], _Verdicts] = lambda: iter(())
 
     def _check(self, invariant: str, actual: object, expected: object, about: object = "") -> None:
@@ -139,6 +140,7 @@ class Tenant:
         is_new = self._shape == "reusable" or not self._holder("retained")
         target, key = services.address(self._shape, job)
         if call.is_from_handler:
+            self._relayed.add(job.order)
             client = self._using(idempotency_key=f"relay-{job.order}")
             await _insist(lambda: client.call(services.relay, self._shape, job))
         else:
@@ -234,6 +236,8 @@ class Tenant:
             if run.has_failed
             and run.is_selectable
             and (self._shape != "delegate" or order in with_child)
+            # A sender's success proves nothing if a handler has called it, and both have expired.
+            and not (self._shape == "sender" and order in self._relayed)
             and (self._workflow is None or run.id == self._holder_id)
         }
 
