@@ -239,4 +239,6 @@ def test_giving_up_warns_only_in_a_handler_with_sagas(durable):
 def test_other_nodes_can_read_which_handlers_use_sagas(durable):
     start(durable, order, "relay", "succeeds")
     known = admin(durable, "GET", "/internal/retries/saga-handlers")
-    assert known == {"digests": [handler_digest("RetriedShop/pay")], "is_complete": True}
+    pay = handler_digest("RetriedShop/pay")
+    assert (known["digests"], known["is_complete"]) == ([pay], True)
+    assert pay in {callee for _, callee in known["calls"]}

@@ -59,12 +59,12 @@ def test_bulk_retry_repairs_a_caller_whose_child_has_started_a_workflow() -> Non
     assert len(report.ledger.find(Kind.ENTERED, token=3)) == 1
 
 
-def test_bulk_retry_retries_a_call_whose_link_to_a_failed_caller_has_expired() -> None:
+def test_bulk_retry_skips_a_call_whose_link_to_a_failed_caller_has_expired() -> None:
     expired = Call(2, "object", (Call(3, body=(Gate(4),)),))
     report = check(Call(1, body=(expired, Gate(5))))
-    assert len(report.ledger.find(Kind.GATE_PASSED, token=4)) == 1
-    # The expired call could have started an at-most-once step, so its caller is skipped.
-    assert "unverified" in report.ledger.skipped.values()
+    assert not report.ledger.find(Kind.GATE_PASSED, token=4)
+    # The expired call could have started an at-most-once step, so its caller is skipped too.
+    assert [*report.ledger.skipped.values()] == ["unverified", "unverified"]
 
 
 @pytest.mark.parametrize("by_key", [False, True])
