@@ -55,6 +55,7 @@ from perdure.engine.invocations import notifications
 from perdure.engine.tables.invocations import CallerSink, CancelReason, InvocationOutcome, SinkType
 from perdure.engine.tables.schedules import (
     SCHEDULE_COUNTER,
+    SUPERSEDED,
     Overlap,
     RunCause,
     RunStatus,
@@ -485,9 +486,8 @@ class Runs:
         for planned_ms in self._queued:
             run = self._table.get(self._key, run_suffix(planned_ms))
             if run is not None:
-                reason = "a later run took its place"
                 skipped = RunStatus.SKIPPED, run.cause, NO_INVOCATION, run.decided_at_ms
-                self._put(planned_ms, ScheduleRun(*skipped, reason=reason))
+                self._put(planned_ms, ScheduleRun(*skipped, reason=SUPERSEDED))
         self._queued.clear()
 
     def _end_running(self, overlap: int) -> None:

@@ -24,7 +24,14 @@ from perdure.cli.options import (
     identifier,
     pairs,
 )
-from perdure.cli.output import Columns, emit_facts, emit_table, print_message, print_warning
+from perdure.cli.output import (
+    Columns,
+    emit_facts,
+    emit_rows,
+    emit_table,
+    print_message,
+    print_warning,
+)
 from perdure.core.text_files import explain_unreadable, read_text
 from perdure.core.timestamps import has_naive_time
 from perdure.node.schedules.fields import OVERLAPS
@@ -33,6 +40,8 @@ from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 
 _AT = "/perdure/schedules"
 _PAGE = 200
+# An outage can affect thousands of schedules, whose commands would bury the list.
+_SCHEDULES_WITH_GAPS_MAX = 20
 
 
 @click.group(cls=CommandGroup)
@@ -61,7 +70,12 @@ def list_(context: CliContext, prefix: str) -> None:
         "LAST": lambda row: _last_run(row).get("planned_at"),
         "RESULT": lambda row: _last_run(row).get("status"),
     }
-    context.emit_rows({"schedules": rows}, "schedules", columns)
+
+    def show() -> None:
+        emit_rows(rows, columns)
+        _print_gaps(rows)
+
+    context.emit({"schedules": rows}, show)
 
 
 @schedules.command()
@@ -102,6 +116,7 @@ def describe(context: CliContext, name: str, runs: int) -> None:
         failed = (row.get("invocation_id") for row in rows if row.get("status") == "failed")
         if invocation := next(filter(None, failed), None):
             print_message(f"To see why a run failed: perdure invocations describe {invocation}")
+        _print_gaps([document])
 
     context.emit(document, show)
 
@@ -431,6 +446,30 @@ def _read_all(context: CliContext, prefix: str) -> Iterable[Document]:
 
 def _last_run(row: Document) -> Document:
     return next(iter(rows_of(row, "runs")), {})
+
+
+def _print_gaps(rows: list[Document]) -> None:
+    """Points out the schedules' missed and skipped runs, with the commands that backfill them."""
+    affected = [row for row in rows if row.get("gaps")]
+    if not affected:
+        return
+    for row in affected[:_SCHEDULES_WITH_GAPS_MAX]:
+        gaps = rows_of(row, "gaps")
+        counts = {kind: sum(int(str(gap[kind])) for gap in gaps) for kind in ("missed", "skipped")}
+        what = " and ".join(f"{count} {kind}" for kind, count in counts.items() if count)
+        runs, them = ("run", "it") if sum(counts.values()) == 1 else ("runs", "them")
+        print_message(f"\n{row['name']} has {what} {runs}. To start {them} now:")
+        for gap in gaps:
+            print_message(f"  {gap['command']}")
+    if others := affected[_SCHEDULES_WITH_GAPS_MAX:]:
+        print_message(
+            f"\nOther schedules with missed or skipped runs: {len(others)}. To see their commands, "
+            "use --prefix or --json."
+        )
+    print_message(
+        "Backfill only if the handler uses its scheduled time (the x-perdure-planned-at header). "
+        "Otherwise, it would repeat today's work."
+    )
 
 
 def _emit_runs(rows: list[Document]) -> None:

@@ -147,6 +147,9 @@ class ScheduleRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     unique: bytes = b""
 
 
+SUPERSEDED = "a later run took its place"
+"""The stored reason of a queued run that the ``CANCEL`` or ``KILL`` policy has skipped."""
+
 SCHEDULE_COUNTER = b"schedules"
 """The key in ``sequences`` that stores the number of schedules."""
 

@@ -18,6 +18,7 @@ from perdure.node.schedules.description import (
     status_of,
 )
 from perdure.node.schedules.fields import ScheduleFields, fields_of, is_from_client
+from perdure.node.schedules.gaps import Gap, History, backfill_command, find_gaps
 
 
 class Run(msgspec.Struct, kw_only=True):
@@ -32,11 +33,26 @@ class Run(msgspec.Struct, kw_only=True):
     reason: Given[str] = UNSET
 
 
+class ScheduleGap(msgspec.Struct, kw_only=True, rename={"start": "from"}):
+    """Consecutive runs that were missed or skipped, and the command that backfills them.
+
+    `from` and `to` are the planned times of the first and last run.
+    """
+
+    start: Time
+    to: Time
+    missed: Count
+    skipped: Count
+    command: str
+
+
 class ScheduleSummary(msgspec.Struct, kw_only=True):
     """A schedule and its progress. A schedule is done when it has no upcoming runs.
 
     `plan` summarizes its timing, and `runs` lists its recent runs, newest first. `is_from_client`
-    is true if an application created it, with a client or from a handler.
+    is true if an application created it, with a client or from a handler. `gaps` lists the past
+    week's missed and skipped runs that may need a backfill, oldest first. A list of schedules omits
+    it if no runs are requested.
     """
 
     name: str
@@ -51,6 +67,7 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
     paused_at: Given[Time] = UNSET
     pause_reason: Given[str] = UNSET
     runs: list[Run]
+    gaps: Given[list[ScheduleGap]] = UNSET
 
 
 class ScheduleDetail(ScheduleSummary, kw_only=True):
@@ -67,8 +84,11 @@ class ScheduleDetail(ScheduleSummary, kw_only=True):
     running_invocations: Given[list[str]] = UNSET
 
 
-def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> ScheduleSummary:
+def summary(
+    name: str, row: Schedule, history: History, run_count: int, now_ms: int
+) -> ScheduleSummary:
     """Returns a schedule's summary, including its last ``run_count`` runs."""
+    gaps = find_gaps(row.definition, history, now_ms)
     return ScheduleSummary(
         name=name,
         call=row.definition.call,
@@ -81,12 +101,13 @@ def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> 
         next_at=_time(next_time(row)),
         paused_at=_time(row.paused_at_ms),
         pause_reason=row.pause_reason or UNSET,
-        runs=latest_runs(store, name, run_count),
+        runs=[run_json(*entry) for entry in history[::-1][:run_count]],
+        gaps=[_gap_json(name, gap) for gap in gaps] or UNSET,
     )
 
 
 def detail(
-    store: PartitionStore, name: str, row: Schedule, run_count: int, *, has_input: bool
+    store: PartitionStore, name: str, row: Schedule, run_count: int, now_ms: int, *, has_input: bool
 ) -> ScheduleDetail:
     """Returns a schedule's full details, including its input only if ``has_input`` is true."""
     fields = fields_of(row.definition)
@@ -94,7 +115,7 @@ def detail(
         fields = msgspec.structs.replace(fields, input=UNSET)
     runs = (store.schedule_runs.get(schedule_key(name), run_suffix(each)) for each in row.running)
     return ScheduleDetail(
-        **msgspec.structs.asdict(summary(store, name, row, run_count)),
+        **msgspec.structs.asdict(summary(name, row, read_history(store, name), run_count, now_ms)),
         definition=fields,
         created_at=format_time(row.created_at_ms),
         changed_at=format_time(row.changed_at_ms),
@@ -103,12 +124,9 @@ def detail(
     )
 
 
-def latest_runs(store: PartitionStore, name: str, count: int) -> list[Run]:
-    """Returns the latest runs, newest first."""
-    if not count:
-        return []
-    rows = store.schedule_runs.scan(schedule_key(name))[-count:]
-    return [run_json(int.from_bytes(suffix), run) for suffix, run in reversed(rows)]
+def read_history(store: PartitionStore, name: str) -> History:
+    rows = store.schedule_runs.scan(schedule_key(name))
+    return [(int.from_bytes(suffix), run) for suffix, run in rows]
 
 
 def run_json(planned_ms: int, run: ScheduleRun) -> Run:
@@ -120,6 +138,14 @@ def run_json(planned_ms: int, run: ScheduleRun) -> Run:
         started_at=_time(run.started_at_ms),
         ended_at=_time(run.ended_at_ms),
         reason=run.reason or UNSET,
+    )
+
+
+def _gap_json(name: str, gap: Gap) -> ScheduleGap:
+    first, last = format_time(gap.first_ms), format_time(gap.last_ms)
+    command = backfill_command(name, first, last)
+    return ScheduleGap(
+        start=first, to=last, missed=gap.missed, skipped=gap.skipped, command=command
     )
 
 

@@ -22,6 +22,7 @@ from perdure.admin.api.triggers.schedule_json import (
     ScheduleDetail,
     ScheduleSummary,
     detail,
+    read_history,
     run_json,
     summary,
 )
@@ -193,7 +194,8 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[Schedu
             if not name.startswith(prefix):
                 return
             if _may(request, Permission.LOOK, row.definition):
-                yield summary(store, name, row, run_count)
+                history = read_history(store, name) if run_count else ()
+                yield summary(name, row, history, run_count, context.clock.now_ms())
         lower = store.schedules.after(rows[-1][0])
 
 
@@ -211,7 +213,7 @@ async def get_schedule(context: Context, request: Request) -> ScheduleDetail:
     name, row = _find(context, request, Permission.LOOK)
     store = context.gateway.store(key_partition_key(name))
     has_input = _may(request, Permission.READ, row.definition)
-    return detail(store, name, row, request.get(RUNS), has_input=has_input)
+    return detail(store, name, row, request.get(RUNS), context.clock.now_ms(), has_input=has_input)
 
 
 @ROUTES.add(

@@ -1,12 +1,15 @@
 """``perdure schedules`` against a node, as people use it."""
 
+import shlex
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from tests.admin.api.running_node import RunningNode
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Done, Terminal
+from tests.support.polling import wait_for
 
 from perdure import Service, SyncClient
 
@@ -166,3 +169,38 @@ def test_naive_time_without_a_zone_is_reported(
         for words in (("apply", str(file)), put, (*put, "--zone", "UTC"))
     ]
     assert ["read as UTC" in text for text in errors] == [True, True, False]
+
+
+@pytest.mark.slow
+def test_skipped_night_is_mentioned_until_its_command_is_run(
+    terminal: Terminal, node: RunningNode
+) -> None:
+    def type_(*words: str) -> Done:
+        done = terminal.type("schedules", *words, "--admin-url", node.admin_url)
+        assert done.code == 0, done
+        return done
+
+    assert node.admin("POST", "/perdure/services/Probe/handlers/echo/pause", {}).status < 300
+    due = (datetime.now(UTC) + timedelta(seconds=4)).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+    job = ("--call", "Probe/echo", "--input", '"hi"')
+    for name, interval in (("Ann's bill", "1d"), ("poll", "1s")):
+        type_("put", name, "--every", interval, "--from", due, *job)
+        type_("trigger", name)
+    wait_for(lambda: type_("list").out, lambda out: out.count("skipped") == 2)
+    assert node.admin("POST", "/perdure/services/Probe/handlers/echo/resume", {}).status < 300
+
+    notice = type_("list").err
+    assert notice == type_("describe", "Ann's bill", "--runs", "0").err
+    assert "Ann's bill has 1 skipped run" in notice
+    assert "poll" not in notice
+    listed = type_("list", "--json")
+    assert not listed.err
+    (gap,) = listed.json["schedules"][0]["gaps"]
+    assert (gap["from"], gap["to"], gap["missed"], gap["skipped"]) == (due, due, 0, 1)
+    assert f"  {gap['command']}\n" in notice
+
+    (run,) = type_(*shlex.split(gap["command"])[2:], "--json").json["runs"]
+    assert (run["planned_at"], run["cause"]) == (due, "backfill")
+    assert not type_("list").err
+    for name in ("Ann's bill", "poll"):
+        type_("remove", name, "--yes")

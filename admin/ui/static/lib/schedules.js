@@ -38,3 +38,14 @@ export function runsText(runs) {
   const groups = Object.entries(Object.groupBy(runs, ({ status }) => status));
   return groups.map(([status, group = []]) => `${group.length} ${status}`).join(", ") || "no runs yet";
 }
+
+/**
+ * Counts the runs in a schedule's gaps, such as "2 missed and 1 skipped runs".
+ * @param {{ missed: number, skipped: number }[]} gaps @returns {string}
+ */
+export function gapsText(gaps) {
+  const missed = gaps.reduce((sum, gap) => sum + gap.missed, 0);
+  const skipped = gaps.reduce((sum, gap) => sum + gap.skipped, 0);
+  const counts = [missed && `${missed} missed`, skipped && `${skipped} skipped`].filter(Boolean);
+  return `${counts.join(" and ")} ${missed + skipped === 1 ? "run" : "runs"}`;
+}

@@ -1,9 +1,10 @@
 // The schedule page: upcoming runs, run history and actions.
 
 import { useState } from "../vendor/libraries.js";
+import { gapsText } from "../lib/schedules.js";
 import { lookOf } from "../lib/statuses.js";
 import { path, send, useData } from "../parts/api.js";
-import { Ago, At, Empty, Heading, Missing, Took } from "../parts/basics.js";
+import { Ago, At, Copy, Empty, Heading, Missing, Took } from "../parts/basics.js";
 import { Act, Field, FormDialog } from "../parts/forms.js";
 import { html, lazy } from "../parts/html.js";
 import { Icon } from "../parts/icons.js";
@@ -11,6 +12,7 @@ import { address, go } from "../parts/place.js";
 import { may } from "../parts/session.js";
 
 const ScheduleForm = lazy(() => import("../parts/schedule-form.js"), "ScheduleForm");
+const BACKFILL_CAVEAT = "Backfill only if the handler uses its scheduled time (the x-perdure-planned-at header). Otherwise, it would repeat today's work.";
 
 /** @param {{ parts: string[] }} props */
 export default function Schedule({ parts }) {
@@ -48,6 +50,7 @@ export default function Schedule({ parts }) {
         <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="This also deletes the schedule's history. Runs in progress will continue." onDone=${() => go("schedules")} />
       </div>`}
     </header>
+    ${found.gaps && html`<${Gaps} of=${found.gaps} target=${target} onDone=${reload} />`}
     <div class="columns">
       <section class="column-main" aria-label="Runs">
         ${found.runs.length === 0 && html`<${Empty} title="No runs yet." />`}
@@ -67,6 +70,20 @@ export default function Schedule({ parts }) {
 function State({ of }) {
   if (of.status === "paused") return `is paused${of.pause_reason ? `: ${of.pause_reason}` : ""}`;
   return of.next_at ? html`runs <${Ago} at=${of.next_at} />` : "has no upcoming runs";
+}
+
+/**
+ * The runs that were missed or skipped, with a command and a button to backfill each series.
+ * @param {{ of: any[], target: string, onDone: () => void }} props
+ */
+function Gaps({ of, target, onDone }) {
+  return html`<section class="message gaps" aria-label="Missed and skipped runs">
+    <p><strong>This schedule has ${gapsText(of)}.</strong> ${BACKFILL_CAVEAT}</p>
+    ${of.map(({ from, to, command, ...counts }) => html`<div key=${from} class="actions">
+      <div class="commands"><pre>${command}</pre><${Copy} text=${command} what="the command" /></div>
+      ${may("invocations") && html`<${Act} title=${`Start ${gapsText([counts])}`} target=${`${target}/backfill`} body=${{ from, to }} question=${BACKFILL_CAVEAT} onDone=${onDone} />`}
+    </div>`)}
+  </section>`;
 }
 
 /** @param {{ of: any }} props */

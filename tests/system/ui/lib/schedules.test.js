@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bodyOf, draftOf, runsText } from "../../../../admin/ui/static/lib/schedules.js";
+import { bodyOf, draftOf, gapsText, runsText } from "../../../../admin/ui/static/lib/schedules.js";
 
 test("a form changes its fields of a schedule and keeps the others", () => {
   const definition = { call: "Reports/run", every: "15m", jitter: "1m", input: { id: 1 } };
@@ -11,4 +11,9 @@ test("a form changes its fields of a schedule and keeps the others", () => {
   assert.deepEqual(others, { call: "Reports/run", jitter: "1m", cron: ["0 2 * * *", "0 4 * * *"], zone: "UTC", overlap: "skip" });
   assert.equal(JSON.parse(bodyOf(draftOf(undefined, ""))).cron, "0 2 * * *");
   assert.equal(runsText([{ status: "failed" }, { status: "succeeded" }, { status: "succeeded" }]), "1 failed, 2 succeeded");
+});
+
+test("gaps are counted by kind", () => {
+  assert.equal(gapsText([{ missed: 0, skipped: 1 }]), "1 skipped run");
+  assert.equal(gapsText([{ missed: 1, skipped: 1 }, { missed: 1, skipped: 0 }]), "2 missed and 1 skipped runs");
 });
