@@ -78,6 +78,8 @@ SCHEDULE_PREVIEW_MAX = 100
 
 _AT = "/perdure/schedules"
 _PAGE_MAX = 200
+# Schedules to read without yielding. After a long outage, finding one's gaps can take 8 ms.
+_BATCH = 10
 _NEXT_SHOWN = 5
 PREFIX = parameters.text("prefix", "Return only names that start with this prefix.")
 AFTER = parameters.text("after", "The `next_after` value from the previous page.")
@@ -166,10 +168,13 @@ async def list_schedules(context: Context, request: Request) -> Schedules:
     schedules: list[dict[str, Any] | ScheduleSummary] = [row for part in remote for row in part]
     has_more = any(len(part) == limit for part in remote)
     for partition in parts.local:
-        rows = list(islice(_read(context, partition, request), limit + 1))
+        rows: list[ScheduleSummary] = []
+        reader = islice(_read(context, partition, request), limit + 1)
+        while batch := list(islice(reader, _BATCH)):
+            rows += batch
+            await asyncio.sleep(0)  # reading runs is slow, so let other tasks run
         has_more |= len(rows) > limit
         schedules += rows[:limit]
-        await asyncio.sleep(0)  # reading runs is slow, so let other tasks run
     schedules.sort(key=_name_of)
     shown = schedules[:limit]
     return Schedules(
@@ -185,18 +190,19 @@ def _name_of(row: dict[str, Any] | ScheduleSummary) -> str:
 
 def _read(context: Context, partition: int, request: Request) -> Iterator[ScheduleSummary]:
     """Yields a partition's schedules that the caller may see, sorted by name."""
-    store, prefix = store_of(context, partition), request.get(PREFIX) or ""
+    # The caller yields between rows, during which this node may stop leading the partition.
+    store, prefix = partial(store_of, context, partition), request.get(PREFIX) or ""
     after, run_count = request.get(AFTER), request.get(RUNS)
     lower = max(prefix.encode(), schedule_key(after) + b"\0" if after is not None else b"")
-    while rows := store.schedules.scan(lower, _PAGE_MAX):
+    while rows := store().schedules.scan(lower, _PAGE_MAX):
         for key, row in rows:
             name = split_schedule_key(key)
             if not name.startswith(prefix):
                 return
             if _may(request, Permission.LOOK, row.definition):
-                history = read_history(store, name) if run_count else ()
+                history = read_history(store(), name) if run_count else ()
                 yield summary(name, row, history, run_count, context.clock.now_ms())
-        lower = store.schedules.after(rows[-1][0])
+        lower = store().schedules.after(rows[-1][0])
 
 
 @ROUTES.add(

@@ -204,3 +204,16 @@ def test_skipped_night_is_mentioned_until_its_command_is_run(
     assert not type_("list").err
     for name in ("Ann's bill", "poll"):
         type_("remove", name, "--yes")
+
+
+def test_list_limits_the_commands_after_an_outage(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
+    gaps = [{"missed": 2, "skipped": 1, "command": "perdure schedules backfill job"}]
+    rows = [{"name": f"job-{number}", "runs": [], "gaps": gaps} for number in range(25)]
+    admin.documents["GET", "/perdure/schedules?limit=200&prefix="] = (200, {"schedules": rows})
+    done = terminal.type("schedules", "list", "--admin-url", admin.url)
+    assert "job-0 has 2 missed and 1 skipped runs" in done.err
+    assert done.err.count("perdure schedules backfill") == 20
+    assert "missed or skipped runs: 5." in done.err
+    assert "backfill" not in done.out
