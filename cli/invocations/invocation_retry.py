@@ -2,15 +2,19 @@
 
 import shlex
 from collections.abc import Iterator
+from http import HTTPStatus
 from typing import cast
 
 import click
 from click.core import ParameterSource
 
 from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.errors import AdminApiError
+from perdure.cli.invocations.error_summary import Failure, summarize_errors, to_failure
 from perdure.cli.invocations.invocation_selection import (
     Selection,
     dry_run_option,
+    error_option,
     filters,
     has_terminal,
     label_option,
@@ -20,7 +24,7 @@ from perdure.cli.node_release import check_release, supports
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.labels import parse_labels
-from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.core.limits import BATCH_INVOCATIONS_MAX, LOOKUP_INVOCATIONS_MAX
 from perdure.engine.commands.apply_version import CONTINUED_FAILURES, RETRY_FACTS
 
 _PATH = "/internal/invocations_batch_operations"
@@ -56,6 +60,7 @@ _REPEATS_STEPS = (
     help="Select invocations that finished within this period, such as 2h or 1d.",
 )
 @label_option
+@error_option
 @click.option(
     "--include",
     type=click.Choice(("handled", "superseded", "cancelled", "unverified", "saga_succeeded")),
@@ -75,6 +80,7 @@ def retry(
     status: tuple[str, ...],
     since: str | None,
     label: tuple[str, ...],
+    error: str | None,
     include: tuple[str, ...],
     dry_run: bool,
     yes: bool,
@@ -94,10 +100,14 @@ def retry(
     most once, so it is safe to run the command again. Work that is no longer wanted, or isn't safe
     to repeat, is skipped and reported. With ids, the command asks for confirmation only if there
     are warnings and it runs on a terminal.
+
+    A dry run prints the ids on standard output, and a summary by error on standard error.
     """
     query = filters(target["service"], target["handler"], target["key"], status, label)
     if since is not None:
         query["completed_after"] = time_before(since)
+    if error is not None:
+        query["error"] = error
     if bool(ids) == bool(query):
         raise click.UsageError("pass either invocation ids or filters such as --since")
     if from_failure:
@@ -109,9 +119,7 @@ def retry(
         include = (*include, "handled")
     if ids or "cancelled" in status:
         include = (*include, "cancelled")
-    chosen = [*dict.fromkeys(ids)]
-    if not ids:
-        chosen = Selection(ids=(), query={"result": "failed", **query}).find(context, "retry")
+    chosen, failures = _select(context, ids, query, dry_run)
     previewed: list[Document] = []
     # A script that passes ids needs no --yes, and gets the warnings with the outcome.
     if chosen and not (dry_run or yes) and (not ids or has_terminal()):
@@ -119,7 +127,36 @@ def retry(
         _show_notes([], previewed)
         if previewed or not ids:
             confirm(_make_question(len(chosen), from_failure), yes=False)
-    _retry_and_report(context, chosen, include, dry_run, from_failure, previewed)
+    _retry_and_report(context, chosen, include, dry_run, from_failure, previewed, failures)
+
+
+def _select(
+    context: CliContext, ids: tuple[str, ...], query: dict[str, str], dry_run: bool
+) -> tuple[list[str], dict[str, Failure]]:
+    """Returns the IDs to retry. For a dry run, it also returns their failures by ID."""
+    selection = Selection(ids=(), query={"result": "failed", **query})
+    chosen = [*dict.fromkeys(ids)]
+    if not dry_run:
+        return chosen or selection.find(context, "retry"), {}
+    rows = _look_up(context, chosen) if ids else selection.find_rows(context, "retry")
+    failures = {str(row["id"]): to_failure(row) for row in rows}
+    return chosen or [*failures], failures
+
+
+def _look_up(context: CliContext, ids: list[str]) -> Iterator[Document]:
+    """Yields those of the invocations that exist, and that the caller may see."""
+    for start in range(0, len(ids), LOOKUP_INVOCATIONS_MAX):
+        body: Document = {"ids": ids[start : start + LOOKUP_INVOCATIONS_MAX]}
+        try:
+            response = context.client.request("POST", "/perdure/invocations/lookup", body)
+        except AdminApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            print_message(
+                "There is no summary by error, because it requires the `look` permission."
+            )
+            return
+        yield from rows_of(response.document, "invocations")
 
 
 def _preview_warnings(
@@ -151,6 +188,7 @@ def _retry_and_report(
     dry_run: bool,
     from_failure: bool,
     previewed: list[Document],
+    failures: dict[str, Failure],
 ) -> None:
     path = _format_path(dry_run, from_failure)
     found: dict[str, list[Document]] = {name: [] for name in _LISTS}
@@ -169,6 +207,8 @@ def _retry_and_report(
     def show() -> None:
         for id in selected:
             click.echo(id)
+        for line in summarize_errors([failures[id] for id in selected if id in failures]):
+            print_message(line)
         outcome = "continued" if from_failure else "started"
         if callees:
             outcome += f", along with {callees} failed {'call' if callees == 1 else 'calls'}"
@@ -278,7 +318,7 @@ def _command_including(kind: str) -> str:
     """Returns a command with the current selection that doesn't skip invocations of ``kind``."""
     given = click.get_current_context().params
     words = [*given["ids"]]
-    for name in ("service", "handler", "key", "since"):
+    for name in ("service", "handler", "key", "since", "error"):
         if given[name] is not None:
             words += (f"--{name}", given[name])
     labels = ("=".join(pair) for text in given["label"] for pair in parse_labels(text))

@@ -131,6 +131,19 @@ def _encode_labels(
     return tuple(format_labels([(name, value)]) for name, _, value in pairs)
 
 
+def _check_error(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+    # An unset variable in a script must not select every failure.
+    if text is not None and not text.strip():
+        raise click.BadParameter("expected part of an error message, but the value is empty")
+    return text
+
+
+error_option = click.option(
+    "--error",
+    metavar="TEXT",
+    callback=_check_error,
+    help="Select invocations whose latest error contains this text, ignoring case.",
+)
 label_option = click.option(
     "--label",
     metavar="NAME=VALUE",

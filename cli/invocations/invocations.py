@@ -13,6 +13,7 @@ from perdure.cli.invocations.invocation_selection import (
     LIST_PAGE,
     OUTCOMES,
     STATUSES,
+    error_option,
     filters,
     label_option,
     matching_rows,
@@ -22,6 +23,7 @@ from perdure.cli.invocations.invocation_signal import signal
 from perdure.cli.invocations.invocation_text import detail_text, status_word
 from perdure.cli.invocations.invocation_watch import watch
 from perdure.cli.invocations.streams import read_stream
+from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
 from perdure.cli.output import emit_table, print_message
 
@@ -87,6 +89,7 @@ def stream(context: CliContext, invocation_id: str, name: str) -> None:
     "outcomes, show those that finished within it instead.",
 )
 @label_option
+@error_option
 @click.option(
     "--hide-children", is_flag=True, help="Omit invocations that another invocation started."
 )
@@ -111,6 +114,7 @@ def list_(
     status: tuple[str, ...],
     since: str | None,
     label: tuple[str, ...],
+    error: str | None,
     hide_children: bool,
     saga: str | None,
     limit: int,
@@ -119,6 +123,9 @@ def list_(
     query = {**filters(service, handler, key, status, label), "order": "newest"}
     if since is not None:
         query["completed_after" if "result" in query else "created_after"] = time_before(since)
+    if error is not None:
+        check_release(context, "--error")  # the earliest releases would ignore it
+        query["error"] = error
     if hide_children:
         query["children"] = "hide"
     if saga:

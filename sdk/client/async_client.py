@@ -353,6 +353,7 @@ class Client:
             handler: A handler or its name. If you pass a handler, results have its declared type.
             key: The key of an object or workflow.
             status: One or more statuses, such as ``"paused"``, or outcomes, such as ``"failed"``.
+            error: Text that the invocation's latest error must contain, ignoring case.
             since: The earliest creation time, as a ``datetime`` or as a duration before now. If you
                 select only outcomes, it is the earliest completion time instead.
             until: The exclusive upper bound for the same time, in the same form.

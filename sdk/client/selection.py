@@ -39,6 +39,7 @@ class Filters(TypedDict, total=False):
     handler: Any
     key: str | None
     status: str | Iterable[str] | None
+    error: str | None
     since: datetime | Duration | None
     until: datetime | Duration | None
     saga: Literal["incomplete"] | None
@@ -162,6 +163,8 @@ class Selection:
             limit: The page size, up to 1,000. Only the last page is shorter. Defaults to 50.
             cursor: The ``cursor`` of the previous page. By default, the first page is returned.
         """
+        if "error" in self._query and not cursor:  # the earliest releases would ignore it
+            await self._client._check_release("the error filter")
         items: list[Listed] = []
         while True:  # the server limits how long it searches, so its pages can be short
             query = {**self._query, "order": "newest", "limit": limit - len(items)}
@@ -456,6 +459,9 @@ def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
     if (saga := filters.get("saga")) not in (None, "incomplete"):
         raise ValueError(f"saga must be 'incomplete', not {saga!r}")
     query["saga"] = saga
+    error = query["error"] = filters.get("error")
+    if isinstance(error, str) and not error.strip():
+        raise ValueError("error is empty, so it would match any error. Pass part of a message")
     event = "completed" if "result" in query else "created"
     query[f"{event}_after"] = _to_time("since", filters.get("since"), now)
     query[f"{event}_before"] = _to_time("until", filters.get("until"), now)

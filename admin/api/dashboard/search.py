@@ -1,8 +1,9 @@
-"""Global search, which looks up a term as an ID, object key, idempotency key or name.
+"""Global search, which looks up a term as an ID, object key, idempotency key, label or name.
 
 Search uses direct lookups, and never scans invocations. To find an object, it tries the term as a
 key in each keyed service. To find an idempotent call, it computes the invocation ID that the term
-would produce as an idempotency key for each handler, and looks up those IDs.
+would produce as an idempotency key for each handler, and looks up those IDs. To find a label, it
+tries the term as the value of each known label name.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from typing import Literal, cast
 import msgspec
 from msgspec import UNSET
 
+from perdure.admin.api.dashboard.label_search import find_labels
 from perdure.admin.api.dashboard.named_resources import (
     Kind,
     find_in_cluster,
@@ -57,6 +59,8 @@ _FOUND_AT = "/perdure/find"
 # Results are interleaved by kind, in groups of this size.
 _TOGETHER = 3
 QUERY = parameters.text("q", "The term to search for.")
+# A node of an older release can't decode a label among another node's results, and doesn't ask.
+WITH_LABELS = parameters.flag("labels", "Used between nodes, to request a partition's labels too.")
 ROUTES = Routes("reading")
 
 
@@ -64,12 +68,13 @@ class Hit(msgspec.Struct, kw_only=True):
     """A search result.
 
     `is_exact` is true if the whole name or ID matched. If `kind` is `invocation`, `awakeable` or
-    `idempotency-key`, the `invocation` field contains a summary of the matching invocation.
+    `idempotency-key`, the `invocation` field contains a summary of the matching invocation. If it
+    is `label`, `name` has the form `name=value`.
     """
 
     kind: Literal[
         "invocation", "awakeable", "deployment", "object", "idempotency-key", "service", "handler",
-        "error-code", Kind,
+        "error-code", "label", Kind,
     ]  # fmt: skip
     name: str
     is_exact: bool
@@ -83,7 +88,8 @@ class Hits(msgspec.Struct, kw_only=True):
     """Search results, with exact matches first.
 
     `is_complete` is true if all partition leaders responded. If there are very many resources of
-    one kind, the search may miss names that contain the term but don't start with it.
+    one kind, the search may miss names that contain the term but don't start with it. A label is
+    found by its exact value, if a handler declares its name or a recent invocation has it.
     """
 
     hits: list[Hit]
@@ -96,23 +102,26 @@ class Hits(msgspec.Struct, kw_only=True):
     permission=Permission.LOOK,
     is_filtered=True,
     routing=by_partition_parameter,
-    query=(QUERY,),
+    query=(QUERY, ONE_PARTITION, WITH_LABELS),
 )
 async def find(context: Context, request: Request) -> Hits:
-    """Search for an ID, key, name or error code."""
+    """Search for an ID, key, label value, name or error code."""
     text = request.get(QUERY) or ""
     registry = context.registry.registry
     partition, caller = request.get(ONE_PARTITION), request.caller
     if partition is not None:
         hits = _find_in_partition(context, partition, text, caller)
+        if request.get(WITH_LABELS):
+            hits += _labels(context, partition, text, caller)
         return Hits(hits=hits, is_complete=True)
     if not text:
         return Hits(hits=[], is_complete=True)
 
     async def search_local(partition: int) -> Hits:
-        return Hits(hits=_find_in_partition(context, partition, text, caller), is_complete=True)
+        hits = _find_in_partition(context, partition, text, caller)
+        return Hits(hits=hits + _labels(context, partition, text, caller), is_complete=True)
 
-    viewer, query = limited_viewer(caller), {QUERY.name: text}
+    viewer, query = limited_viewer(caller), {QUERY.name: text, WITH_LABELS.name: "true"}
     invocations, streams, parts = await asyncio.gather(
         _find_invocations(context, registry, text, viewer),
         _find_streams(context, text, caller),
@@ -210,6 +219,12 @@ def _find_in_partition(context: Context, partition: int, text: str, caller: Call
     if partition == partition_of(key_partition_key(text), context.gateway.partition_count):
         hits += _objects(context, context.registry.registry, text, caller)
     return hits
+
+
+def _labels(context: Context, partition: int, value: str, caller: Caller) -> list[Hit]:
+    services = _services(context.registry.registry)
+    labels = find_labels(store_of(context, partition), services, value, caller)
+    return [Hit(kind="label", name=label, is_exact=True) for label in labels]
 
 
 def _objects(context: Context, registry: Registry, key: str, caller: Caller) -> list[Hit]:

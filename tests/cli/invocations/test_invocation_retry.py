@@ -56,6 +56,7 @@ def test_long_lists_are_cut_short(terminal: Terminal, admin: FakeAdminServer) ->
 def test_advice_keeps_the_node_and_the_dry_run(terminal: Terminal, admin: FakeAdminServer) -> None:
     skip = {"invocation_id": "inv_1", "reason": "it is old", "include": "superseded"}
     admin.documents["GET", "/version"] = (200, {"server_version": "0.8.0"})
+    admin.documents["POST", "/perdure/invocations/lookup"] = (200, {"invocations": []})
     admin.documents["POST", f"{RETRY}/preview"] = (200, {"skipped": [skip]})
     done = terminal.type("invocations", "retry", "inv_1", "--dry-run", "--admin-url", admin.url)
     assert f"retry inv_1 --include superseded --admin-url {admin.url} --dry-run" in done.err

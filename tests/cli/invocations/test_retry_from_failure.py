@@ -312,7 +312,7 @@ def test_preview_counts_the_calls_and_starts_nothing(operator: Operator) -> None
     id = operator.run_during_outage(invoice)
     done = operator.retry(id, "--from-failure", "--dry-run")
     assert done.out.split() == [id]
-    assert done.err == "retry: 1 of 1 would be continued, along with 1 failed call (dry run)\n"
+    assert done.err.endswith("1 of 1 would be continued, along with 1 failed call (dry run)\n")
     report = operator.retry(id, "--from-failure", "--dry-run", "--json").json
     assert (report["selected"], report["from_failure"], report["callees"]) == ([id], True, 1)
     assert (operator.count_paid_invoices(), len(mail_keys)) == (0, 1)
@@ -345,7 +345,7 @@ def test_work_after_the_failure_is_skipped_with_advice(operator: Operator) -> No
     id = operator.run_during_outage(invoice_or_refund)
     done = operator.retry(id, "--from-failure")
     assert "0 of 1 continued" in done.err and "rerun --from-step" in done.err
-    assert f"\n  {id}\n" in done.err and "--include" not in done.err
+    assert f"\n  {id}  Billing/" in done.err and "--include" not in done.err
     operator.wait_until_idle()
     assert (charges, len(mail_keys)) == ([], 1)
 

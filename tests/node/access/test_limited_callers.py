@@ -8,6 +8,8 @@ from tests.admin.api.running_node import HttpResponse, RunningNode, request
 from tests.node.access.conftest import bearer
 from tests.support.polling import wait_for
 
+from perdure.cli.main import run
+
 pytestmark = pytest.mark.slow
 
 JSON = {"content-type": "application/json"}
@@ -99,6 +101,34 @@ def test_find_returns_what_is_visible(probe: Ask, invocations: dict[str, str]) -
     assert find(invocations["holder"]) == find("secret") == find("Keyed") == set()
     assert "service Probe" in find("probe")
     assert find("hold") == set()
+
+
+def test_find_returns_only_the_labels_of_visible_invocations(
+    closed_node: RunningNode, probe: Ask
+) -> None:
+    for path, labels in (
+        ("/Probe/echo", "shop=initech"),
+        *[(f"/Keyed/labelled-{n}/put", "shop=initech,bank=initech") for n in range(9)],
+    ):
+        headers = {**JSON, **bearer("admin"), "x-perdure-labels": labels}
+        assert request(closed_node.ingress_url, "POST", path, b'"x"', headers).status == 200
+    for query in ("", *(f"&partition={n}&labels=true" for n in range(3))):
+        assert b"bank" not in probe("GET", f"/perdure/find?q=initech{query}").body
+    hits = probe("GET", "/perdure/find?q=initech").json()["hits"]
+    assert [each["name"] for each in hits] == ["shop=initech"]
+
+
+def test_dry_run_by_id_works_without_the_look_permission(
+    closed_node: RunningNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant = {"name": "actor", "rights": ["act"]}
+    made = closed_node.admin("POST", "/perdure/keys", grant, headers={**JSON, **bearer("admin")})
+    monkeypatch.setenv("PERDURE_AUTH_TOKEN", made.json()["key"])
+    id = _send(closed_node, "/Probe/echo", "x")
+    _wait_status(closed_node, id, "completed")
+    code = run(["invocations", "retry", id, "--dry-run", "--admin-url", closed_node.admin_url])
+    printed = capsys.readouterr().err
+    assert code == 0 and "no summary" in printed and "(dry run)" in printed, printed
 
 
 @pytest.mark.parametrize("period", ["1h", "7d"])

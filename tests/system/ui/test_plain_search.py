@@ -96,8 +96,8 @@ def test_restricted_key_finds_only_its_own_services(visitor: Visitor, running: R
     _filter(page, "wallet")
     page.wait_for_url("**?service=Wallet")
     page.get_by_role("combobox", name="Search").fill("acme")
-    page.get_by_role("option", name="label:bank=acme").wait_for()
-    assert page.get_by_role("option", name="label:shop").count() == 0
+    page.get_by_role("option", name="bank=acme").wait_for()
+    assert page.get_by_role("option", name="shop=acme").count() == 0
     page.screenshot(path=PICTURES / "search-global.png")
     # A restricted key may not read the shared filters.
     visitor.faults = [fault for fault in visitor.faults if not fault.endswith("/perdure/views")]

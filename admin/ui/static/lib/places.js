@@ -1,5 +1,7 @@
 // Maps search results to the pages that show them.
 
+import { encodeLabel } from "./filters.js";
+
 /** @typedef {{ kind: string, name: string, service?: string, key?: string, handler?: string, invocation?: any }} Hit */
 /** @typedef {{ icon: string, parts: (hit: Hit) => string[], query?: (hit: Hit) => Record<string, string> }} Place */
 
@@ -12,6 +14,7 @@ const listed = (page) => ({ icon: page, parts: () => [page], query: ({ name }) =
 /** The icon and destination for each kind of result. @type {Record<string, Place>} */
 export const PLACES = {
   "error-code": { icon: "invocations", parts: () => ["invocations"], query: ({ name }) => ({ error: name }) },
+  label: { icon: "invocations", parts: () => ["invocations"], query: ({ name }) => ({ label: encodeLabel(name) }) },
   manual: { icon: "docs", parts: ({ name }) => ["docs", "errors", name] },
   object: { icon: "objects", parts: ({ service = "", key = "" }) => ["objects", service, key] },
   service: { icon: "services", parts: ({ name }) => ["services", name] },

@@ -1,6 +1,7 @@
-// The global search box for ids, keys, services, handlers and pages. Exact matches come first.
+// The global search box for ids, keys, labels, services, handlers and pages. Exact matches come first.
 
 import { useEffect, useState } from "../vendor/libraries.js";
+import { encodeLabel } from "../lib/filters.js";
 import { PAGES } from "../lib/pages.js";
 import { placeOf } from "../lib/places.js";
 import { Status } from "./basics.js";
@@ -24,24 +25,29 @@ function addressOf(hit) {
   return address(parts(hit), query?.(hit));
 }
 
+/** Returns the newest invocations that match a filter. @param {string} name @param {string} value @param {AbortSignal} abort @returns {Promise<Hit[]>} */
+async function findNewest(name, value, abort) {
+  const { invocations } = await get(`perdure/invocations?order=newest&limit=${NEWEST}&partial=true&${name}=${encodeURIComponent(value)}`, abort);
+  return invocations.map((/** @type {any} */ each) => ({ kind: "invocation", name: each.target, invocation: each }));
+}
+
 /**
- * Runs a search. An object key also finds its newest invocations, which are usually what the user
- * wants. Unless it is an ID or a name, filters for the text follow the results.
+ * Runs a search. An object key or a label also finds its newest invocations, which are usually what
+ * the user wants. Unless it is an ID or a name, filters for the text follow the results.
  * @param {string} text @param {AbortSignal} abort @returns {Promise<Hit[]>}
  */
 async function find(text, abort) {
-  const word = encodeURIComponent(text);
-  const [{ hits: all }, { invocations }] = await Promise.all([
-    get(`perdure/find?q=${word}`, abort),
-    get(`perdure/invocations?order=newest&limit=${NEWEST}&partial=true&key=${word}`, abort),
-  ]);
+  const [{ hits: all }, newest] = await Promise.all([get(`perdure/find?q=${encodeURIComponent(text)}`, abort), findNewest("key", text, abort)]);
+  /** @type {Hit[]} */
   const hits = all.filter((/** @type {Hit} */ hit) => placeOf(hit)); // A newer node may return unknown kinds.
-  const newest = invocations.map((/** @type {any} */ each) => ({ kind: "invocation", name: each.target, invocation: each }));
+  const label = hits.find(({ kind }) => kind === "label");
+  const shown = new Set([...newest, ...hits].map((hit) => hit.invocation?.id));
+  const labelled = (label ? await findNewest("label", encodeLabel(label.name), abort) : []).filter((hit) => !shown.has(hit.invocation.id));
   const pages = PAGES.filter((page) => page.name.toLowerCase().startsWith(text.toLowerCase())).map((page) => ({ kind: "page", name: page.name }));
   const manual = hits.filter((/** @type {Hit} */ { kind }) => kind === "error-code").map((/** @type {Hit} */ { name }) => ({ kind: "manual", name }));
-  const isFound = hits.some((/** @type {any} */ hit) => hit.is_exact && hit.kind !== "object" && hit.kind !== "idempotency-key");
-  const filters = isFound ? [] : await (await import("./suggestions.js")).filtersFor(text, abort);
-  return [...[...newest, ...manual, ...hits, ...pages].slice(0, SHOWN_MAX), ...filters.map((each) => ({ kind: "filter", ...each }))];
+  const isFound = hits.some((/** @type {any} */ hit) => hit.is_exact && !["object", "idempotency-key", "label"].includes(hit.kind));
+  const filters = isFound ? [] : await (await import("./suggestions.js")).filtersFor(text, hits, abort);
+  return [...[...newest, ...manual, ...hits, ...labelled, ...pages].slice(0, SHOWN_MAX), ...filters.map((each) => ({ kind: "filter", ...each }))];
 }
 
 export function Search() {
@@ -62,7 +68,7 @@ export function Search() {
   }, [wanted]);
   return html`<div class="search">
     <${Icon} name="search" />
-    <${Combobox} field=${{ id: "search", type: "search", placeholder: "Search IDs, keys, services …", "aria-label": "Search" }}
+    <${Combobox} field=${{ id: "search", type: "search", placeholder: "Search IDs, keys, labels …", "aria-label": "Search" }}
       text=${text} onText=${setText} choices=${hits} list="Search results" none="The search failed. Try again." prefers=${true}
       onChoose=${(/** @type {Hit} */ hit) => go(addressOf(hit))}>
       ${(/** @type {Hit} */ hit) => html`<${Icon} name=${hit.filter ? "search" : hit.kind === "page" ? "right" : placeOf(hit).icon} />

@@ -2,7 +2,7 @@
 
 import { useEffect } from "../vendor/libraries.js";
 import { encodeLabel, formatFilter, parseFilter } from "../lib/filters.js";
-import { nameFilters, textFilters } from "../lib/suggestions.js";
+import { labelFilters, nameFilters, textFilters } from "../lib/suggestions.js";
 import { get, useData } from "./api.js";
 import { Trouble } from "./basics.js";
 import { html } from "./html.js";
@@ -13,13 +13,13 @@ const NAMES_MAX = 8;
 
 /**
  * Returns the filters that the global search offers for a text.
- * @param {string} text @param {AbortSignal} abort @returns {Promise<import("../lib/suggestions.js").Suggestion[]>}
+ * @param {string} text @param {any[]} hits @param {AbortSignal} abort @returns {Promise<import("../lib/suggestions.js").Suggestion[]>}
  */
-export async function filtersFor(text, abort) {
+export async function filtersFor(text, hits, abort) {
   const { parameters, wrong } = parseFilter(text);
   if (wrong.length === 0) return [{ name: formatFilter(parameters), filter: parameters }];
   const { invocations } = await get(NEWEST, abort);
-  return [...textFilters(text, invocations), { name: `label:…=${text}`, filter: { q: text } }];
+  return [...textFilters(text, invocations, hits), { name: `label:…=${text}`, filter: { q: text } }];
 }
 
 /** Returns the list's URL with a filter in place of the plain text. @param {Record<string, string>} filter */
@@ -34,7 +34,7 @@ export function Suggestions({ text }) {
   const newest = useData(NEWEST, { every: 0 });
   /** @type {any[]} */
   const hits = found.value?.hits ?? [];
-  const filters = [...nameFilters(text, hits).slice(0, NAMES_MAX), ...textFilters(text, newest.value?.invocations ?? [])];
+  const filters = [...nameFilters(text, hits).slice(0, NAMES_MAX), ...labelFilters(hits), ...textFilters(text, newest.value?.invocations ?? [], hits)];
   const links = [
     // An idempotency key, such as an order number, is often a key or a label too.
     ...hits.filter((hit) => hit.invocation).map(({ kind, invocation: { id, target } }) => ({ name: target, href: address(["invocations", id]), isExact: kind !== "idempotency-key" })),

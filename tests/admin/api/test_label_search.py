@@ -1,0 +1,75 @@
+"""The search finds a label by its value."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from urllib.parse import urlencode
+
+import pytest
+from tests.support.calls import send_json
+
+from perdure import App, Service, SyncClient, TerminalError, label
+from perdure.admin.api.dashboard import label_search
+from perdure.embed.engine import Embedded
+
+pytestmark = pytest.mark.slow
+
+shop = Service("LabelledShop")
+
+
+@shop.handler(labels={"customer": "{input:/customer}"})
+async def order(cart: dict[str, str]) -> None:
+    pass
+
+
+@shop.handler
+async def refund(account: str) -> None:
+    label(account=account)
+    raise TerminalError("the bank is down")
+
+
+@shop.handler
+async def browse(visitor: str) -> None:
+    if visitor:
+        label(visitor=visitor)
+
+
+@pytest.fixture(scope="module")
+def engine() -> Embedded:
+    return Embedded(None, App(shop), admin="127.0.0.1:0")
+
+
+@pytest.fixture(scope="module")
+def client(engine: Embedded) -> Iterator[SyncClient]:
+    with engine as client:
+        yield client
+
+
+def _find(engine: Embedded, text: str, **query: object) -> list[str]:
+    found = send_json("GET", f"{engine.admin_url}/perdure/find?{urlencode({'q': text, **query})}")
+    return sorted(hit["name"] for hit in found["hits"] if hit["kind"] == "label")
+
+
+def test_names_come_from_declarations_failures_and_recent_invocations(
+    engine: Embedded, client: SyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(label_search, "SAMPLED_ROWS", 1)
+    value = "Tea, Time=100%"
+    client.call(order, {"customer": value})
+    with suppress(TerminalError):
+        client.call(refund, value)
+    for _ in range(40):
+        client.call(browse, "")
+    assert _find(engine, value) == [f"account={value}", f"customer={value}"]
+    monkeypatch.undo()
+    client.call(browse, "ada")
+    assert _find(engine, "ada") == ["visitor=ada"]
+    assert _find(engine, "ad") == _find(engine, "x" * 2000) == []
+
+
+def test_leader_returns_labels_only_to_a_node_that_asks(
+    engine: Embedded, client: SyncClient
+) -> None:
+    for _ in range(40):  # reaches every partition
+        client.call(order, {"customer": "acme"})
+    assert _find(engine, "acme", partition=0, labels="true") == ["customer=acme"]
+    assert _find(engine, "acme", partition=0) == []
