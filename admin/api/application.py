@@ -88,7 +88,6 @@ from perdure.admin.api.invocations import (
     inspection,
     listing,
     queue_position,
-    replay,
     times,
 )
 from perdure.admin.api.invocations.detail import JOINED, follow_joined
@@ -98,7 +97,7 @@ from perdure.admin.api.operations import actions, batches, jobs, retry_batches
 from perdure.admin.api.operations.actions import ACCEPT_ARGUMENTS
 from perdure.admin.api.progress import invocations as invocation_progress
 from perdure.admin.api.progress import slot_holders
-from perdure.admin.api.reruns import rerun_routes, retries, retry_order
+from perdure.admin.api.reruns import replay, rerun_routes, retries, retry_order
 from perdure.admin.api.reruns.rerun_routes import FROM_ENTRY, FROM_STEP
 from perdure.admin.api.reruns.safety import (
     descendants,

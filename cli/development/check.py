@@ -28,6 +28,7 @@ from perdure.cli.output import emit_json, plain, print_message
 if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.development.check_report import Report
     from perdure.cli.development.journals import JournalClient
+    from perdure.embed.check.failures import FailureCheck
     from perdure.embed.check.server_check import Coverage
     from perdure.proto.check import Finding
     from perdure.sdk.serving.app import App
@@ -116,6 +117,9 @@ def check(
 
     Exits with code 1 if an invocation couldn't continue or couldn't be checked, if stored data
     can't be read, or if the new code would break existing callers.
+
+    Unresolved failures are replayed too, up to where they would continue. They are reported, but
+    don't affect the exit code.
     """
     from perdure.cli.development import check_report, check_seeds
     from perdure.cli.development.journals import JournalClient
@@ -166,7 +170,7 @@ def _make_report(
 ) -> "tuple[Report, list[Finding]]":
     """Runs the check. Returns its report, and the findings that set order may have caused."""
     from perdure.cli.development.check_report import Report
-    from perdure.embed.check.interfaces import find_changes
+    from perdure.embed.check.interfaces import find_changes, find_dropped_services
     from perdure.embed.check.leftovers import RunningCode, find_leftovers, find_running_code
     from perdure.embed.check.set_order import find_suspects
     from perdure.sdk.serving.program_version import find_sources, name_of, version_of
@@ -179,10 +183,14 @@ def _make_report(
     running = find_running_code(app, version or version_of(app), deployments, _list_workers(admin))
     with _without_output():
         coverage = asyncio.run(_check(checker, admin, name, sample, save))
+        # Failures come last, so that an invocation that fails in the meantime isn't missed.
+        dropped = find_dropped_services(app, name, services, deployments)
+        registered = [each["name"] for each in services]
+        failures = asyncio.run(_check_failures(app, admin, sample, dropped, registered))
     findings, sources = checker.findings, [*find_sources(app).values()]
     changes = find_changes(app, services, deployments, name)
-    leftovers = find_leftovers(checker, coverage, sources, running)
-    report = Report(findings, changes, leftovers, checker.counts, coverage)
+    leftovers = find_leftovers(checker, coverage, sources, running, failures)
+    report = Report(findings, changes, leftovers, checker.counts, coverage, failures)
     return report, find_suspects(findings, sources, is_deployed=running is RunningCode.SAME)
 
 
@@ -214,3 +222,15 @@ async def _check(
         raise click.ClickException(message) from error
     except OSError as error:
         raise click.ClickException(f"can't write to {save}: {error.strerror}") from error
+
+
+async def _check_failures(
+    app: "App", admin: "JournalClient", sample: int | None, dropped: set[str], registered: list[str]
+) -> "FailureCheck":
+    from perdure.cli.development.journals import JournalSource
+    from perdure.embed.check.failures import FailureCheck
+
+    failures = FailureCheck(app, sample)
+    with closing(JournalSource(admin)) as source:
+        await failures.run(source, dropped, registered)
+    return failures

@@ -8,6 +8,7 @@ import msgspec
 
 from perdure.cli.output import print_message, style
 from perdure.core.escaping import escape
+from perdure.embed.check.failures import UNIT, FailureCheck
 from perdure.embed.check.leftovers import DefinitionAdvice, Leftovers, RunningCode
 from perdure.embed.check.server_check import Coverage
 from perdure.proto.check import Finding, describe
@@ -23,6 +24,8 @@ class Report(msgspec.Struct, frozen=True):
     leftovers: Leftovers
     counts: Counter[str]
     coverage: Coverage
+    # These never count as errors.
+    failures: FailureCheck
 
     @property
     def has_errors(self) -> bool:
@@ -30,27 +33,27 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def to_json(report: Report) -> dict[str, object]:
-    fields = ("kind", "target", "count", "unit", "example", "text", "hint", "remedy")
     return {
         "journals": report.counts["invocation"],
         "state_values": report.counts["stored value"],
         "schedules": report.counts["schedule"],
-        "differences": [
-            {name: getattr(each, name) for name in fields}
-            | {"is_harmless": each.severity != "error"}
-            for each in report.findings
-        ],
+        "differences": [*map(_finding_to_json, report.findings)],
         "changes": [each.text for each in report.changes],
         "change_remedies": [each.remedy for each in report.changes],
         **msgspec.to_builtins(report.leftovers),
         "skipped": [each._asdict() for each in report.coverage.skipped],
         "unread": report.coverage.unread,
         "sampled": report.coverage.sampled,
+        "failures": {
+            "journals": report.failures.count,
+            "differences": [*map(_finding_to_json, report.failures.findings)],
+            "unchecked": [each.text for each in report.failures.gaps],
+        },
     }
 
 
 def show_findings(report: Report) -> None:
-    for finding in report.findings:
+    for finding in (*report.findings, *report.failures.findings):
         click.echo(f"{describe(finding)}\n")
     if report.changes:
         click.echo("These changes would break existing callers:")
@@ -74,6 +77,32 @@ def show_summary(report: Report) -> None:
     _show_total(report, "invocation", "can continue", skipped)
     _show_total(report, "stored value", "can be read")
     _show_total(report, "schedule", "can run")
+    _show_failures(report)
+
+
+def _finding_to_json(finding: Finding) -> dict[str, object]:
+    fields = ("kind", "target", "count", "unit", "example", "text", "hint", "remedy")
+    is_harmless = finding.severity != "error"
+    return {name: getattr(finding, name) for name in fields} | {"is_harmless": is_harmless}
+
+
+def _show_failures(report: Report) -> None:
+    failures = report.failures
+    for gap in failures.gaps:
+        print_message(style(escape(gap.text), "yellow"))
+    broken = sum(each.count for each in failures.findings)
+    if total := failures.count:
+        noun = f"{UNIT}{'' if total == 1 else 's'}"
+        text = f"{total - broken} of {total} {noun} can continue with this code."
+        print_message(style(text, "yellow" if broken else "green"))
+    advice: list[GuardAdvice | DefinitionAdvice] = [*report.leftovers.guards]
+    advice += (each for each in report.leftovers.definitions if not each.is_current)
+    if broken or any(each.failures or (failures.gaps and not each.can_go) for each in advice):
+        print_message(
+            "Unresolved failures don't affect the exit code. Continue them while compatible code "
+            "is deployed (`perdure invocations retry --from-failure`), or delete those that you no "
+            "longer need (`perdure invocations purge`)."
+        )
 
 
 def _show_leftovers(leftovers: Leftovers) -> None:

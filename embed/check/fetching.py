@@ -63,39 +63,62 @@ async def fetch_journals(
     while True:
         page = msgspec.json.decode(await admin.request("GET", f"{path}{cursor}", b"", {}))
         rows = [row for row in page["invocations"] if is_wanted is None or await is_wanted(row)]
-        # Only first pages are read ahead, so that long journals don't pile up in memory.
-        async with aclosing(ReadAhead(admin, (_page_path(row["id"], 0) for row in rows))) as ahead:
-            for row in rows:
-                try:
-                    frames = await fetch_frames(ahead, row["id"])
-                except TerminalError as error:
-                    if error.code not in (*_GONE, *_UNAVAILABLE):
-                        raise
-                    if error.code in _UNAVAILABLE and on_skipped is not None:
-                        on_skipped(Skipped(row["id"], row["service"], row["handler"], str(error)))
-                else:
-                    yield row["id"], to_recording(row, frames)
+        async with aclosing(fetch_listed(admin, rows, on_skipped)) as journals:
+            async for journal in journals:
+                yield journal
         if "cursor" not in page:
             return
         cursor = f"&cursor={quote(page['cursor'], safe='')}"
 
 
-async def fetch_frames(admin: Admin, invocation: str) -> bytes:
+async def fetch_listed(
+    admin: Admin,
+    rows: list[dict[str, Any]],
+    on_skipped: Callable[[Skipped], None] | None = None,
+    *,
+    to_failure: bool = False,
+) -> AsyncGenerator[tuple[str, Recording], None]:
+    """Like ``fetch_journals``, for invocations that have already been listed.
+
+    With ``to_failure``, each journal ends where its invocation would continue. An invocation that
+    can't continue is skipped silently. Nodes before release 0.13.0 send the whole journal instead.
+    """
+    # Only first pages are read ahead, so that long journals don't pile up in memory.
+    paths = (_page_path(row["id"], 0, to_failure) for row in rows)
+    async with aclosing(ReadAhead(admin, paths)) as ahead:
+        for row in rows:
+            try:
+                frames = await fetch_frames(ahead, row["id"], to_failure=to_failure)
+            except TerminalError as error:
+                if error.code not in (*_GONE, *_UNAVAILABLE):
+                    raise
+                if error.code in _UNAVAILABLE and on_skipped is not None:
+                    on_skipped(Skipped(row["id"], row["service"], row["handler"], str(error)))
+            else:
+                yield row["id"], to_recording(row, frames)
+
+
+async def fetch_frames(admin: Admin, invocation: str, *, to_failure: bool = False) -> bytes:
     """Downloads an invocation's whole journal, and returns it as encoded protocol frames.
 
     The journal is fetched in pages, although older servers send everything in the first one. If the
     invocation starts a new run partway through, the download starts over.
     """
+
+    async def fetch_page(first: int) -> list[Frame]:
+        content = await admin.request("GET", _page_path(invocation, first, to_failure), b"", {})
+        return FrameReader(len(content)).feed(content)
+
     for _ in range(_FETCHES_MAX):
-        frames = await _fetch_page(admin, invocation, 0)
+        frames = await fetch_page(0)
         if not frames:
             raise _journal_gone(invocation)
         count = 1 + dict(wire.fields(frames[0].payload)).get(START_KNOWN_ENTRIES, 0)
         is_paged = len(frames) < count
-        while len(frames) < count and (page := await _fetch_page(admin, invocation, len(frames))):
+        while len(frames) < count and (page := await fetch_page(len(frames))):
             frames += page
         # Only the first page identifies the run, so fetch it again to detect a new one.
-        if is_paged and _run_of(await _fetch_page(admin, invocation, 0)) != _run_of(frames):
+        if is_paged and _run_of(await fetch_page(0)) != _run_of(frames):
             continue
         if len(frames) < count:
             raise _journal_gone(invocation)
@@ -125,13 +148,9 @@ def trim_journal(content: bytes) -> bytes | None:
     return content[: sum(HEADER_BYTES + len(frame.payload) for frame in frames[:count])]
 
 
-async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
-    content = await admin.request("GET", _page_path(invocation, first), b"", {})
-    return FrameReader(len(content)).feed(content)
-
-
-def _page_path(invocation: str, first: int) -> str:
-    return f"/perdure/invocations/{invocation}/replay?from={first}"
+def _page_path(invocation: str, first: int, to_failure: bool) -> str:
+    path = f"/perdure/invocations/{invocation}/replay?from={first}"
+    return f"{path}&to_failure=true" if to_failure else path
 
 
 def _run_of(frames: list[Frame]) -> list[object]:

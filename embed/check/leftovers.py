@@ -1,15 +1,17 @@
 """Works out after a check which guards and previous definitions are no longer needed.
 
 Code is unused only if the check saw everything, and no other version can still start invocations
-that would need it.
+that would need it. An unresolved failure needs the code on which it would continue.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from enum import Enum
 from pathlib import Path
 
 import msgspec
 
+from perdure.embed.check.failures import UNIT, FailureCheck
 from perdure.embed.check.interfaces import Document, find_serving
 from perdure.embed.check.server_check import Coverage
 from perdure.sdk.api.definitions import Definition
@@ -29,13 +31,14 @@ class RunningCode(Enum):
 
 
 class DefinitionAdvice(msgspec.Struct, frozen=True):
-    """How many invocations and schedules use one of a handler's definitions."""
+    """How many invocations, schedules and unresolved failures use a definition."""
 
     target: str
     name: str
     is_current: bool
     invocations: int
     schedules: int
+    failures: int
     can_go: bool
     text: str
 
@@ -49,12 +52,19 @@ class Leftovers(msgspec.Struct, frozen=True):
 
 
 def find_leftovers(
-    checker: Checker, coverage: Coverage, sources: Iterable[Path], running: RunningCode
+    checker: Checker,
+    coverage: Coverage,
+    sources: Iterable[Path],
+    running: RunningCode,
+    failures: FailureCheck | None = None,
 ) -> Leftovers:
     """Returns advice on every guard and previous definition of a checked program."""
+    failures = failures or FailureCheck(checker.app)
     replays = (each for each in checker.findings if each.unit != "stored value")
     is_complete = coverage.is_complete and all(each.severity == "warning" for each in replays)
     checker.guards.declare(find_guards(sources))
+    # Any handler may reach a guard through a helper, whereas a definition belongs to one.
+    checker.guards.add_failures(failures.checker.guards, failures.find_doubt())
     guards = checker.guards.advise(
         is_complete=is_complete, has_other_workers=running is RunningCode.OTHER
     )
@@ -63,7 +73,7 @@ def find_leftovers(
         obstacle = "not every invocation was replayed"
     elif running is RunningCode.OTHER:
         obstacle = "another version is still running"
-    return Leftovers(guards, [*_advise_on_definitions(checker, obstacle)], running)
+    return Leftovers(guards, [*_advise_on_definitions(checker, failures, obstacle)], running)
 
 
 def find_running_code(
@@ -79,7 +89,9 @@ def find_running_code(
     return RunningCode.SAME if is_same else RunningCode.OTHER
 
 
-def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[DefinitionAdvice]:
+def _advise_on_definitions(
+    checker: Checker, failures: FailureCheck, obstacle: str
+) -> Iterator[DefinitionAdvice]:
     services = checker.app.services.values()
     handlers = {
         f"{each.service_name}/{each.name}": each
@@ -87,14 +99,15 @@ def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[Definiti
         for each in service.handlers.values()
         if each.previous_definitions
     }
-    callers = _find_callers(checker, handlers)
+    callers = _find_callers(checker, failures, handlers)
     for target, handler in handlers.items():
+        doubt = obstacle or failures.find_doubt(target)
         for definition in (handler, *handler.previous_definitions):
             name, is_current = definition.function.__name__, definition is handler
-            uses = checker.definitions[target, definition.definition_name]
+            uses = _count_uses(checker, failures, target, definition)
             users = [f"{n:,} {unit}{'' if n == 1 else 's'}" for unit, n in uses.items()]
             subject = "the current definition" if is_current else name
-            reason = f"{callers[definition]} may call it" if definition in callers else obstacle
+            reason = f"{callers[definition]} may call it" if definition in callers else doubt
             if users or is_current:
                 verdict = f"{' and '.join(users) or 'no invocations'} on {subject}"
             elif reason:
@@ -107,12 +120,22 @@ def _advise_on_definitions(checker: Checker, obstacle: str) -> Iterator[Definiti
                 is_current=is_current,
                 invocations=uses["invocation"],
                 schedules=uses["schedule"],
+                failures=uses[UNIT],
                 can_go=not (users or is_current or reason),
                 text=f"{target}: {verdict}.",
             )
 
 
-def _find_callers(checker: Checker, handlers: dict[str, Definition]) -> dict[Definition, str]:
+def _count_uses(
+    checker: Checker, failures: FailureCheck, target: str, definition: Definition
+) -> Counter[str]:
+    key = target, definition.definition_name
+    return checker.definitions[key] + Counter({UNIT: failures.checker.definitions[key].total()})
+
+
+def _find_callers(
+    checker: Checker, failures: FailureCheck, handlers: dict[str, Definition]
+) -> dict[Definition, str]:
     """Maps each previous signature that may yet be called to the name of a possible caller.
 
     Such calls lie beyond the end of the journals, so this searches the code for the handler's name.
@@ -121,7 +144,7 @@ def _find_callers(checker: Checker, handlers: dict[str, Definition]) -> dict[Def
         each
         for target, handler in handlers.items()
         for each in handler.previous_definitions
-        if checker.definitions[target, each.definition_name]
+        if _count_uses(checker, failures, target, each) or failures.find_doubt(target)
     ]
     callers = dict[Definition, str]()
     for caller in needed:

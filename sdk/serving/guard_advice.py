@@ -20,6 +20,7 @@ class GuardAdvice(msgspec.Struct, frozen=True):
     Attributes:
         invocations: How many invocations need the old branch or, once it is retired, the call.
         can_go: Whether that branch or call can be deleted.
+        failures: How many unresolved failures need it in order to continue.
     """
 
     name: str
@@ -28,6 +29,7 @@ class GuardAdvice(msgspec.Struct, frozen=True):
     invocations: int
     can_go: bool
     text: str
+    failures: int = 0
 
 
 class GuardTally:
@@ -38,6 +40,8 @@ class GuardTally:
         self._active: set[str] = set()  # at least one call with this name isn't retired
         self._old_branches = Counter[str]()
         self._markers = Counter[str]()
+        self._failures: GuardTally | None = None
+        self._failure_doubt = ""
 
     def declare(self, guards: Iterable[GuardUse]) -> None:
         """Adds guards that exist in the program, whether or not a replay reaches them."""
@@ -54,6 +58,12 @@ class GuardTally:
             self._old_branches[guard.name] += guard.took_old_branch
             self._markers[guard.name] += guard.is_recorded
 
+    def add_failures(self, failures: "GuardTally", doubt: str) -> None:
+        """Adds the tally of unresolved failures. ``doubt`` says why it is incomplete, if it is."""
+        self._locations = failures._locations | self._locations
+        self._active |= failures._active
+        self._failures, self._failure_doubt = failures, doubt
+
     def advise(self, *, is_complete: bool, has_other_workers: bool) -> list[GuardAdvice]:
         """Returns advice for each name.
 
@@ -61,7 +71,7 @@ class GuardTally:
             is_complete: Every unfinished invocation was replayed to the end of its journal.
             has_other_workers: Another version may be running, and adding such invocations.
         """
-        obstacle = ""
+        obstacle = self._failure_doubt
         if not is_complete:
             obstacle = "not every invocation was replayed"
         elif has_other_workers:
@@ -70,13 +80,13 @@ class GuardTally:
 
     def _advise_on(self, name: str, obstacle: str) -> GuardAdvice:
         location, is_retired = self._locations[name], name not in self._active
-        count = (self._markers if is_retired else self._old_branches)[name]
+        count = self._count(name, is_retired)
+        failures = self._failures._count(name, is_retired) if self._failures else 0
         part = "this call" if is_retired else "the old branch"
-        if count:
-            subject = (
-                "1 invocation still needs" if count == 1 else f"{count:,} invocations still need"
-            )
-            verdict = f"{subject} {part}"
+        uses = {"invocation": count, "unresolved failure": failures}
+        if users := [f"{n:,} {unit}{'' if n == 1 else 's'}" for unit, n in uses.items() if n]:
+            verb = "needs" if count + failures == 1 else "need"
+            verdict = f"{' and '.join(users)} still {verb} {part}"
         elif obstacle:
             verdict = f"keep {part} for now, because {obstacle}"
         elif is_retired:
@@ -87,7 +97,12 @@ class GuardTally:
                 f"Leave `changed({quote(name)}, retired=True)` in place of each call"
             )
         text = f"changed({quote(name)}) at {location}: {verdict}."
-        return GuardAdvice(name, location, is_retired, count, not (count or obstacle), text)
+        return GuardAdvice(
+            name, location, is_retired, count, not (users or obstacle), text, failures
+        )
+
+    def _count(self, name: str, is_retired: bool) -> int:
+        return (self._markers if is_retired else self._old_branches)[name]
 
 
 def find_guards(paths: Iterable[Path]) -> Iterator[GuardUse]:

@@ -13,7 +13,7 @@ from tests.support.command_line import run_perdure
 from tests.support.polling import until
 
 from perdure import App, Client, Embedded, Service, awakeable, step
-from perdure.admin.api.invocations import replay
+from perdure.admin.api.reruns import replay
 from perdure.embed.check.interfaces import find_changes, find_refusal
 from perdure.embed.check.journals import load
 from perdure.node.invoker.protocol import journal_replay

@@ -11,6 +11,7 @@ from tests.support.edited_shop import BODY, EDITS, KEPT, load_release
 from perdure import App
 from perdure.admin.api.objects import state_scan
 from perdure.cli.development.check_report import Report, show_summary
+from perdure.embed.check.failures import FailureCheck
 from perdure.embed.check.interfaces import find_changes, find_dropped_services
 from perdure.embed.check.leftovers import RunningCode, find_leftovers, find_running_code
 from perdure.embed.check.server_check import check_server
@@ -306,5 +307,6 @@ def test_report_escapes_the_names_of_skipped_values(releases, monkeypatch, capsy
     fields = f'note = state("", name={HOSTILE!r}); parts = mapping(str)'
     releases.serve(purchases=0, carts=1, fields=fields)
     leftovers = releases.advise(fields=fields)
-    show_summary(Report([], [], leftovers, releases.checker.counts, releases.coverage))
+    failures = FailureCheck(releases.checker.app)
+    show_summary(Report([], [], leftovers, releases.checker.counts, releases.coverage, failures))
     assert r"title\x07\x9b\u202e\r\n forged in Cart/secret" in capsys.readouterr().err

@@ -6,6 +6,8 @@ This lets programs test new code against existing journals without a separate ex
 import asyncio
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from perdure.core.errors import Conflict, NotFound, Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import (
@@ -43,12 +45,14 @@ async def read_replay(
     target: InvocationId,
     first: int | None = None,
     idle_wait: Future | None = None,
+    cut: int | None = None,
 ) -> Replay:
     """Encodes an invocation's journal, yielding to the event loop periodically if it is long.
 
     If ``first`` is given, returns one page starting at that frame. Frame 0 is the StartMessage, and
     frame ``n + 1`` is entry ``n``. A page is empty only if there are no more frames. ``idle_wait``
-    is what a running attempt is waiting for, if it has nothing else to do.
+    is what a running attempt is waiting for, if it has nothing else to do. If ``cut`` is given,
+    the journal ends after that many entries.
 
     Raises:
         NotFound: The invocation doesn't exist, or its journal is no longer retained.
@@ -56,11 +60,7 @@ async def read_replay(
         Unprocessable: The journal is too long to return without ``first``.
     """
     text = format_invocation_id(target)
-    row = store.invocations.get(target)
-    if row is None:
-        raise NotFound(f"there is no invocation {text}")
-    if isinstance(row, Scheduled | Inboxed):  # Not started yet, so export its initial journal.
-        row = Paused(row.spec, first_progress(row.spec, row.has_attachers, 0))
+    row = _read_row(store, target, cut)
     pin, called = row.progress.pin, row.spec.target
     route = catalogue.latest(called.service, called.handler)
     if pin is not None:
@@ -96,6 +96,18 @@ async def read_replay(
             "much for one response: request it in pages, starting with from=0"
         )
     return Replay(version, b"".join(parts))
+
+
+def _read_row(store: PartitionStore, target: InvocationId, cut: int | None) -> Started | Completed:
+    """Returns an invocation with the journal length that is to be exported."""
+    row = store.invocations.get(target)
+    if row is None:
+        raise NotFound(f"there is no invocation {format_invocation_id(target)}")
+    if isinstance(row, Scheduled | Inboxed):  # Not started yet, so export its initial journal.
+        row = Paused(row.spec, first_progress(row.spec, row.has_attachers, 0))
+    if cut is not None:
+        row = replace(row, progress=replace(row.progress, journal_length=cut))
+    return row
 
 
 def _describe_for_check(

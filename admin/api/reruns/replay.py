@@ -5,7 +5,12 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
 from perdure.admin.api.http.requests import Request, Response, parse_invocation
 from perdure.admin.api.http.routes import Success
-from perdure.core.ids import partition_key_of
+from perdure.admin.api.reruns.safety.compensations import read_saga
+from perdure.admin.api.reruns.safety.failure_points import Obstacle
+from perdure.admin.api.reruns.safety.stored_failures import read_failure
+from perdure.core.errors import NotFound
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.engine.tables.invocations import Completed
 from perdure.node.access.permissions import Permission
 from perdure.node.invoker.protocol.journal_replay import read_replay
 from perdure.node.invoker.session.session_statistics import find_idle_wait
@@ -20,6 +25,11 @@ FROM = parameters.number(
     1 << 32,
     None,
 )
+TO_FAILURE = parameters.flag(
+    "to_failure",
+    "End the journal of a failed invocation where it would continue. Returns 404 if there is no "
+    "such point.",
+)
 ROUTES = Routes("reading")
 
 
@@ -28,7 +38,7 @@ ROUTES = Routes("reading")
     "/perdure/invocations/{id}/replay",
     permission=Permission.READ,
     routing=by_invocation,
-    query=(FROM,),
+    query=(FROM, TO_FAILURE),
     returns=(
         Success(
             200,
@@ -46,7 +56,26 @@ async def get_replay(context: Context, request: Request) -> Response:
     target = parse_invocation(request.parameters["id"])
     store = context.gateway.store(partition_key_of(target))
     idle_wait = find_idle_wait(context.gateway.session_of(target))
+    cut = _find_cut(context, target) if request.get(TO_FAILURE) else None
     version, frames = await read_replay(
-        store, context.registry.catalogue, target, request.get(FROM), idle_wait
+        store, context.registry.catalogue, target, request.get(FROM), idle_wait, cut
     )
     return Response(200, [(b"content-type", _MEDIA_TYPE.format(version).encode())], frames)
+
+
+def _find_cut(context: Context, target: InvocationId) -> int | None:
+    """Returns how many entries continuing would retain, or None if the invocation hasn't ended."""
+    store = context.gateway.store(partition_key_of(target))
+    row = store.invocations.get(target)
+    if not isinstance(row, Completed):
+        return None
+    saga = read_saga(store, target, row)
+    if saga.state == "resumable":  # A retry finishes the failed compensation first.
+        return saga.entry + 1
+    point = read_failure(context, target, row)
+    if isinstance(point, Obstacle):
+        raise NotFound(
+            f"{format_invocation_id(target)} can't continue from its failure: omit to_failure to "
+            "get the whole journal"
+        )
+    return point.cut
