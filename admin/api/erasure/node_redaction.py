@@ -23,6 +23,7 @@ async def redact_locally(
     # Cached responses quote errors and step names, which may contain any of the erased data.
     context.shared.clear()
     context.scans.clear()
+    context.failure_scans.clear()
     context.activity.history.forget_examples()
     for job in context.jobs.jobs.values():
         _redact_job(job.status, erased)

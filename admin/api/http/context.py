@@ -20,7 +20,7 @@ from perdure.admin.sql.query_service import QueryService
 from perdure.core.clock import Clock
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.commands import Command
+from perdure.engine.commands.commands import Command, Purge, Rerun, Restart
 from perdure.node.ingress.streams import StreamEndpoint
 from perdure.node.partition.gateway import Gateway, propose_and_wait
 
@@ -38,6 +38,9 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     admin_url: Callable[[], str]
     shared: SharedResults = msgspec.field(default_factory=SharedResults)
     scans: BackgroundScans = msgspec.field(default_factory=BackgroundScans)
+    failure_scans: BackgroundScans = msgspec.field(
+        default_factory=lambda: BackgroundScans(is_infrequent=True)
+    )
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
     jobs: JobRegistry = msgspec.field(default_factory=JobRegistry)
     # The ``run`` method of each bulk retry whose client has more batches to send, oldest first.
@@ -77,7 +80,10 @@ class Context(NodeComponents, frozen=True, kw_only=True):
         Raises:
             PerdureError: The command was rejected, or its outcome is unknown.
         """
-        return await propose_and_wait(self.gateway, command, partition_key)
+        outcome = await propose_and_wait(self.gateway, command, partition_key)
+        if isinstance(command, Purge | Rerun | Restart):
+            self.failure_scans.mark_changed()
+        return outcome
 
 
 Endpoint = Callable[[Context, Request], Coroutine[Any, Any, object]]

@@ -268,15 +268,16 @@ async def create_job(context: Context, request: Request) -> Response:
     if body.dry_run:
         preview.retry = await _forecast(status, read, apply)
         return json_response(200, preview)
-    job = Job(
-        status,
-        read,
-        apply,
-        lambda: format_time(context.clock.now_ms()),
-        partial(context.activity.change_feed.add, Topic("job", status.id)),
-    )
+    on_progress = partial(_announce_progress, context, status)
+    job = Job(status, read, apply, lambda: format_time(context.clock.now_ms()), on_progress)
     context.jobs.add(job)
     return json_response(201, status)
+
+
+def _announce_progress(context: Context, status: JobStatus) -> None:
+    context.activity.change_feed.add(Topic("job", status.id))
+    if status.state != "running":  # Other nodes may have proposed all of the job's changes.
+        context.failure_scans.mark_changed()
 
 
 @ROUTES.add(

@@ -14,6 +14,7 @@ from tests.cli.terminal import Done, Terminal
 from tests.support.polling import wait_for
 
 from perdure import App, Saga, Service, SyncClient, TerminalError, current_step, signal, step
+from perdure.admin.api.dashboard import failure_counts
 from perdure.embed.engine import Embedded
 
 pytestmark = pytest.mark.slow
@@ -268,7 +269,10 @@ def test_overview_measures_age_from_when_an_invocation_continued(operator: Opera
     assert ages == [operator.describe(id, "--json").json["continued_at"]]
 
 
-def test_overview_finds_callers_that_are_too_old_to_be_listed(operator: Operator) -> None:
+def test_overview_finds_callers_that_are_too_old_to_be_listed(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failure_counts, "OVERVIEW_FAILURES_MAX", 100)
     outages.add("mail")
     operator.client.send(pay_late)
     for _ in range(100):
@@ -277,7 +281,8 @@ def test_overview_finds_callers_that_are_too_old_to_be_listed(operator: Operator
     operator.client.list(handler=pay_late).signal("paid", True)
     operator.wait_until_idle()
     outages.clear()
-    groups = operator.get("overview/failed")["groups"]
+    failed = wait_for(lambda: operator.get("overview/failed"), lambda it: not it["is_counting"])
+    groups = failed["groups"]
     assert [(each["handler"], each["count"]) for each in groups] == [
         ("send_receipt", 99),
         ("pay_late", 1),

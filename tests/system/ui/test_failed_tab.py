@@ -39,7 +39,7 @@ def test_tab_lists_only_failures(visitor: Visitor, path: str, links: str) -> Non
 
 def test_overview_links_to_the_retention_settings(visitor: Visitor) -> None:
     page = visitor.open("")
-    sentence = page.locator("[aria-labelledby=failed] p", has_text="a week by default")
+    sentence = page.locator("[aria-labelledby=failed] p", has_text="may have expired")
     sentence.locator("a").click()
     page.locator("#changing-how-long-failures-are-kept").wait_for()
     assert page.evaluate("location.hash") == "#changing-how-long-failures-are-kept"

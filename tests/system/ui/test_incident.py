@@ -94,18 +94,6 @@ def test_failed_call_is_retried_through_its_caller(
     wait_until_listed(running, "result=unresolved", 1)
 
 
-def test_capped_counts_are_never_exact_or_zero(visitor: Visitor, running: RunningProgram) -> None:
-    for _ in range(110):
-        running.shop.send("Post/deliver/send", "lost")
-    wait_until_listed(running, "result=unresolved", 110)
-    page = visitor.open("")
-    page.get_by_role("cell", name="100+").wait_for()
-    page = visitor.open("services/Post")
-    page.get_by_role("link", name="100+ failed").wait_for()
-    page.get_by_role("row", name="weigh").get_by_role("link", name="? failed").wait_for()
-    assert visitor.open("services/Office").wait_for_selector("[aria-label='0 failed']")
-
-
 def test_group_says_if_its_messages_differ(visitor: Visitor, running: RunningProgram) -> None:
     for number, error in enumerate(("busy", "no such number")):
         running.shop.send("Office/phone/send", error)
