@@ -23,6 +23,7 @@ from perdure.engine.tables.invocations import (
     HandlerKind,
     Spec,
     archived_until_ms,
+    needs_allowance,
     object_of,
     result_bytes,
 )
@@ -41,7 +42,7 @@ def archive(context: ApplyContext, id: InvocationId, row: Completed) -> bool:
         return False
     is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
     holds_key = is_workflow and not workflow_uses.is_superseded(store, id, spec)
-    if spec.failure_retention_ms < 0 and not _charge(context, id, row, holds_key):
+    if needs_allowance(spec.failure_retention_ms) and not _charge(context, id, row, holds_key):
         return False
     if holds_key:
         _move_from_key(store, id, context.object_of(spec))

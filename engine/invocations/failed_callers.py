@@ -15,8 +15,8 @@ from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.apply_version import RETRY_EVIDENCE
 from perdure.engine.invocations.transition_types import RerunHandover, Termination
 from perdure.engine.outcomes import ERASED
-from perdure.engine.tables.invocations import Spec, is_root
-from perdure.engine.tables.journal import Entry
+from perdure.engine.tables.invocations import Spec, failure_period_ms, is_root
+from perdure.engine.tables.journal import CallInfo, Entry
 from perdure.engine.tables.timers import TimerKind
 
 
@@ -46,12 +46,16 @@ def _remember(
     if store.apply_version < RETRY_EVIDENCE or not is_root(spec):
         return
     calls = (entry.call for entry in journal if entry.call is not None)
-    periods = (max(each.completion_retention_ms, abs(each.failure_retention_ms)) for each in calls)
+    periods = map(_listed_ms, calls)
     if not (listed_ms := max(periods, default=0)):
         return
     # This covers every call that fails while the caller's own record may still exist.
-    own_ms = max(spec.completion_retention_ms, abs(spec.failure_retention_ms))
-    until_ms = min(context.now_ms + own_ms + listed_ms, TIME_MS_MAX)
+    until_ms = min(context.now_ms + _listed_ms(spec) + listed_ms, TIME_MS_MAX)
     if until_ms > (store.failed_callers.get(id) or 0):
         store.failed_callers.put(id, until_ms)
         context.set_shared_timer(until_ms, TimerKind.FORGET_CALLER, id, context.lsn)
+
+
+def _listed_ms(call: Spec | CallInfo) -> int:
+    """Returns how long a call may stay listed after it has failed."""
+    return max(call.completion_retention_ms, failure_period_ms(call.failure_retention_ms))

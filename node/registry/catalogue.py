@@ -6,6 +6,7 @@ route, so settings are merged once rather than on every call.
 
 from collections.abc import Container, Mapping
 from math import inf
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -19,7 +20,7 @@ from perdure.engine.commands.apply_version import (
     SAGA_HANDLERS,
     version_of_release,
 )
-from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.invocations import HandlerKind, encode_failure_retention
 from perdure.node.registry.call_options import DeclaredOptions, read_declared
 from perdure.node.registry.coalescing import CoalescingRule
 from perdure.node.registry.input_history import accepted_inputs
@@ -90,6 +91,15 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     eager_state_bytes_max: int = EAGER_STATE_BYTES_MAX
 
 
+class Retention(NamedTuple):
+    """How long a call's result, journal and failure are retained."""
+
+    completion_ms: int
+    journal_ms: int
+    # Encoded like ``Spec.failure_retention_ms``.
+    failure_ms: int
+
+
 class Effective(msgspec.Struct, frozen=True, kw_only=True):
     """A handler's effective settings, after service and server defaults have been applied."""
 
@@ -97,27 +107,23 @@ class Effective(msgspec.Struct, frozen=True, kw_only=True):
     abort_timeout_ms: int
     completion_retention_ms: int
     journal_retention_ms: int
-    # See ``Spec.failure_retention_ms``. The second is for workflow runs and calls with an
-    # idempotency key, which have a maximum of their own.
-    failure_retention_ms: int
-    keyed_failure_retention_ms: int
+    # The second is for workflow runs and calls with an idempotency key.
+    plain_retention: Retention
+    keyed_retention: Retention
     eager_state_bytes_max: int
     # The state keys to send at the start of an attempt, or None for all of them.
     eager_state_keys: tuple[bytes, ...] | None
     retry: InvocationRetryPolicy
     public: bool
 
-    def retention(self, kind: int, has_idempotency_key: bool) -> tuple[int, int, int]:
-        """Returns the retention periods of a call's result, journal and failure, in milliseconds.
+    def retention(self, kind: int, has_idempotency_key: bool) -> Retention:
+        """Returns the retention periods of a call.
 
         Workflow runs and calls with an idempotency key have a separate result retention, which also
         caps the journal retention. For other calls, the journal retention applies to both.
         """
-        if kind == HandlerKind.WORKFLOW_RUN or has_idempotency_key:
-            completion = self.completion_retention_ms
-            journal = min(self.journal_retention_ms, completion)
-            return completion, journal, self.keyed_failure_retention_ms
-        return self.journal_retention_ms, self.journal_retention_ms, self.failure_retention_ms
+        is_keyed = kind == HandlerKind.WORKFLOW_RUN or has_idempotency_key
+        return self.keyed_retention if is_keyed else self.plain_retention
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
@@ -448,7 +454,10 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
         completion = _first(layers, "idempotency_retention_ms")
         completion = defaults.idempotency_retention_ms if completion is None else completion
         completion_max = defaults.idempotency_retention_ms_max
+    completion = _clamp(completion, completion_max)
     journal = _first(layers, "journal_retention_ms")
+    journal = defaults.journal_retention_ms if journal is None else journal
+    journal = _clamp(journal, defaults.journal_retention_ms_max)
     inactivity = _first(layers, "inactivity_timeout_ms")
     abort = _first(layers, "abort_timeout_ms")
     preload = handler.options.state_preload or service.options.state_preload
@@ -456,13 +465,14 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
     return Effective(
         inactivity_timeout_ms=defaults.inactivity_timeout_ms if inactivity is None else inactivity,
         abort_timeout_ms=defaults.abort_timeout_ms if abort is None else abort,
-        completion_retention_ms=_clamp(completion, completion_max),
-        journal_retention_ms=_clamp(
-            defaults.journal_retention_ms if journal is None else journal,
-            defaults.journal_retention_ms_max,
+        completion_retention_ms=completion,
+        journal_retention_ms=journal,
+        plain_retention=Retention(journal, journal, _failure_retention(defaults, layers, None)),
+        keyed_retention=Retention(
+            completion,
+            min(journal, completion),
+            _failure_retention(defaults, layers, completion_max),
         ),
-        failure_retention_ms=_failure_retention(defaults, layers, None),
-        keyed_failure_retention_ms=_failure_retention(defaults, layers, completion_max),
         # The configured limit doesn't apply to keys that the manifest lists explicitly.
         eager_state_bytes_max=(
             defaults.eager_state_bytes_max if keys is None else EAGER_STATE_BYTES_MAX
@@ -477,13 +487,13 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
 
 
 def _failure_retention(defaults: Defaults, layers: tuple[Options, ...], maximum: int | None) -> int:
-    """Returns a value for ``Spec.failure_retention_ms``, which is negative for the default."""
+    """Returns a value for ``Spec.failure_retention_ms``."""
     if any(_first(layers, field) is not None for field in _RETENTIONS):
         return 0  # The period may have been chosen to limit how long personal data is stored.
     chosen = defaults.failure_retention_ms
     period = _FAILURE_RETENTION_MS if chosen is None else chosen
     period = _clamp(_clamp(period, defaults.journal_retention_ms_max), maximum)
-    return -period if chosen is None else period
+    return encode_failure_retention(period, needs_allowance=chosen is None)
 
 
 def _first(layers: tuple[Options, ...], field: str) -> int | None:

@@ -11,12 +11,12 @@ from perdure.core.http_urls import check_http_url
 from perdure.core.labels import DEADLINE_METADATA, LABEL_METADATA
 from perdure.core.limits import HOOK_PATTERNS_MAX
 from perdure.engine.hook_events import CANCELED, EVENTS, FAILED, PAUSED, PAYLOADS
-from perdure.engine.tables.invocations import HandlerKind, Target
+from perdure.engine.tables.invocations import HandlerKind, Target, failure_period_ms
 from perdure.engine.tables.ruleset import Hook
 from perdure.node.config import coalescing
 from perdure.node.registry import pool_members, unique
 from perdure.node.registry.calls import HANDLER_PREFIX, parse_handler_path
-from perdure.node.registry.catalogue import Catalogue, Route
+from perdure.node.registry.catalogue import Catalogue, Retention, Route
 from perdure.node.registry.model import Service, declaring
 from perdure.node.ruleset.named_entries import check_name
 from perdure.node.ruleset.register import Ruleset
@@ -85,8 +85,8 @@ def make_hook(
         events=tuple(dict.fromkeys(events)),
         to=settings.to,
         target=target,
-        retention=retention[:2],
-        failure_retention_ms=retention[2],
+        retention=(retention.completion_ms, retention.journal_ms),
+        failure_retention_ms=retention.failure_ms,
         source=source,
         handlers=tuple(dict.fromkeys(settings.handlers)),
         include=tuple(dict.fromkeys(settings.include)),
@@ -96,7 +96,7 @@ def make_hook(
     )
 
 
-def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int, int]]:
+def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, Retention]:
     """Chooses the handler that receives a hook's events.
 
     Returns the target, and the retention periods for its results, journals and failures.
@@ -138,7 +138,7 @@ def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
     )
 
 
-def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int, int]]:
+def _forward(name: str, catalogue: Catalogue) -> tuple[Target, Retention]:
     """Returns the target and retention periods of the built-in handler that forwards events."""
     route = catalogue.latest(SERVICE, FORWARD)
     assert route is not None
@@ -155,7 +155,8 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
     for name, hook in ruleset.hooks.items():
         if f"{hook.target.service}/{hook.target.handler}" in handlers:
             target, retention = _forward(name, catalogue)
-            changed[name] = replace(hook, target=target, retention=retention[:2])
+            periods = retention.completion_ms, retention.journal_ms
+            changed[name] = replace(hook, target=target, retention=periods)
     return replace(ruleset, hooks=changed) if changed != ruleset.hooks else ruleset
 
 
@@ -184,10 +185,9 @@ def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
         if route is None or target.service == SERVICE:
             continue
         kind = route.handler.kind
-        has_changed = (target.kind, hook.retention) != (
-            kind,
-            route.effective.retention(kind, False)[:2],
-        )
+        retention = route.effective.retention(kind, False)
+        periods = retention.completion_ms, retention.journal_ms
+        has_changed = (target.kind, hook.retention) != (kind, periods)
         if has_changed or _has_call_options(catalogue, target.service, route):
             outdated.add(target.handler_name())
     return forward_events(ruleset, outdated, catalogue)
@@ -204,8 +204,9 @@ def shorten_failure_retention(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset
         route = catalogue.latest(hook.target.service, hook.target.handler)
         if route is None:
             continue
-        if abs(period_ms := route.effective.failure_retention_ms) < abs(hook.failure_retention_ms):
-            changed[name] = replace(hook, failure_retention_ms=period_ms)
+        current = route.effective.plain_retention.failure_ms
+        if failure_period_ms(current) < failure_period_ms(hook.failure_retention_ms):
+            changed[name] = replace(hook, failure_retention_ms=current)
     return replace(ruleset, hooks=changed) if changed != ruleset.hooks else ruleset
 
 

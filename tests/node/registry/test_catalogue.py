@@ -86,7 +86,7 @@ def test_maximums_cap_the_retention_of_failures(
 ) -> None:
     def period(kind: HandlerKind, has_key: bool) -> int:
         found = effective(defaults, *make_service(Options(), Options(), kind))
-        return found.retention(kind, has_key)[2]
+        return found.retention(kind, has_key).failure_ms
 
     assert period(HandlerKind.SERVICE, False) == plain
     assert period(HandlerKind.SERVICE, True) == keyed
@@ -99,7 +99,7 @@ def test_own_retention_is_never_extended(name: str, chosen: int | None) -> None:
     own = Options(**{f"{name}_retention_ms": Defaults().journal_retention_ms})
     for layers in ((own, Options()), (Options(), own)):
         found = effective(Defaults(failure_retention_ms=chosen), *make_service(*layers))
-        assert (found.failure_retention_ms, found.keyed_failure_retention_ms) == (0, 0)
+        assert (found.plain_retention.failure_ms, found.keyed_retention.failure_ms) == (0, 0)
 
 
 def test_services_can_set_each_field_of_the_retry_policy() -> None:
