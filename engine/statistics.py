@@ -11,11 +11,13 @@ from msgspec.structs import replace
 from perdure.core.django_tasks import DJANGO_SERVICE, task_name
 from perdure.core.limits import (
     ARCHIVE_BYTES_PER_DAY_MAX,
+    ARCHIVE_V12_BYTES_PER_DAY_MAX,
     NAME_BYTES_MAX,
     STATISTICS_DAYS,
     STATISTICS_ROWS_PER_DAY_MAX,
 )
 from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.apply_version import RESERVED_ARCHIVE
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
     DURATION_MS,
@@ -57,12 +59,14 @@ def count(context: ApplyContext, target: Target, has_failed: bool, duration_ms: 
 
 
 def charge_allowance(context: ApplyContext, target: Target, size_bytes: int) -> Charge:
-    """Charges a failure that is about to be archived against its handler's allowance for today.
+    """Charges a failure against its handler's allowance for today.
 
     A failure that doesn't fit costs nothing, so a smaller one may still fit later.
     """
     key, row = _find_row(context, target)
-    if (total_bytes := row.archived_bytes + size_bytes) <= ARCHIVE_BYTES_PER_DAY_MAX:
+    is_raised = context.store.apply_version >= RESERVED_ARCHIVE
+    bytes_max = ARCHIVE_BYTES_PER_DAY_MAX if is_raised else ARCHIVE_V12_BYTES_PER_DAY_MAX
+    if (total_bytes := row.archived_bytes + size_bytes) <= bytes_max:
         context.store.daily_totals.put(key, replace(row, archived_bytes=total_bytes))
         return Charge.FITS
     if row.has_refused:

@@ -22,6 +22,7 @@ from perdure.admin.maintenance.handler_problems import (
     HandlerFindings,
     find_incompatibilities,
     find_missing_hosts,
+    merge_refusals,
 )
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.admin.maintenance.problems import problems
@@ -207,6 +208,7 @@ class Administration:
             stalls=self._stall_watch.stalls,
             held_schedules=self._stall_watch.held_schedules,
             paused_invocations=sum(leader.count_paused() for leader in leaders),
+            refusals=merge_refusals(leader.find_refusals() for leader in leaders),
         )
 
     async def aclose(self) -> None:

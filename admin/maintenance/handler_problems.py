@@ -5,7 +5,8 @@ This applies to programs whose workers connect to the node, as with ``perdure up
 
 import shlex
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import date, timedelta
 
 import msgspec
 
@@ -87,6 +88,9 @@ class HandlerFindings(msgspec.Struct, frozen=True):
     paused_invocations: int = 0
     # The schedules that are held up by a run that hasn't stalled, for any kind of deployment.
     held_schedules: tuple[Queue, ...] = ()
+    # The latest UTC day on which each handler's failures exceeded the archive's allowance, in the
+    # partitions that this node leads.
+    refusals: dict[str, int] = {}
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
@@ -126,6 +130,16 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
     )
 
 
+def merge_refusals(partitions: Iterable[Mapping[tuple[str, str, str], int]]) -> dict[str, int]:
+    """Combines the partitions' results from ``Leader.find_refusals``."""
+    latest: dict[str, int] = {}
+    for refusals in partitions:
+        for (service, handler, task), day in refusals.items():
+            name = task or (f"{service}/{handler}" if service else "other handlers")
+            latest[name] = max(day, latest.get(name, day))
+    return latest
+
+
 def pause_problems(findings: HandlerFindings) -> Iterator[Problem]:
     """Yields a warning for each paused service or handler, so that none is forgotten."""
     for target, pause in sorted(findings.pauses.items()):
@@ -142,7 +156,8 @@ def pause_problems(findings: HandlerFindings) -> Iterator[Problem]:
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     """Yields warnings about services without a worker, and invocations that no worker can run.
 
-    Paused invocations get a note. ``name`` is the name of the reporting node.
+    Paused invocations get a note, and so do failures that didn't fit into the archive. ``name`` is
+    the name of the reporting node.
     """
     absent = sorted(service for service, count in findings.processes.items() if not count)
     if needed := [service for service in absent if findings.waiting.get(service)]:
@@ -160,6 +175,20 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
     yield from map(_of_incompatibility, findings.incompatibilities)
     if findings.paused_invocations:
         yield _of_paused(findings.paused_invocations, name)
+    if findings.refusals:
+        yield _of_refusals(findings.refusals, name)
+
+
+def _of_refusals(refusals: Mapping[str, int], name: str) -> Problem:
+    newest_first = sorted(refusals, key=lambda handler: (-refusals[handler], handler))
+    latest = date(1970, 1, 1) + timedelta(days=max(refusals.values()))
+    return Problem(
+        Severity.NOTE,
+        f"some failures of {list_names(newest_first)} exceeded the archive's daily allowance on "
+        f"{name}, most recently on {latest} (UTC)",
+        "they are kept only as long as successes, so continue them within that period, which is a "
+        "day by default. To keep all failures of future calls, set retention.failures",
+    )
 
 
 def _of_paused(count: int, name: str) -> Problem:

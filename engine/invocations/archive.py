@@ -10,17 +10,19 @@ therefore move to rows under its id, and a rerun moves them back.
 from msgspec.structs import replace
 
 from perdure.core.ids import InvocationId
+from perdure.core.limits import ARCHIVE_CHARGE_BYTES_MIN, ARCHIVE_V12_CHARGE_BYTES_MIN
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import ArchiveFull
-from perdure.engine.commands.apply_version import LATE_RESULTS
+from perdure.engine.commands.apply_version import LATE_RESULTS, RESERVED_ARCHIVE
 from perdure.engine.invocations import workflow_uses
-from perdure.engine.invocations.transition_types import Removal, RerunHandover
+from perdure.engine.invocations.transition_types import Removal, RerunHandover, Termination
 from perdure.engine.statistics import Charge, charge_allowance
 from perdure.engine.tables.daily_totals import DAY_MS
 from perdure.engine.tables.invocations import (
     Completed,
     HandlerKind,
+    Result,
     Spec,
     archived_until_ms,
     needs_allowance,
@@ -31,8 +33,24 @@ from perdure.engine.tables.objects import Promise
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
 
-# Stands for the invocation's own row and its index entries.
-_CHARGED_BYTES_MIN = 1024
+
+def reserve(end: Termination) -> None:
+    """Charges the daily allowance as a run ends, so that ``archived_until_ms`` can be relied on.
+
+    A run that doesn't fit is retained only for as long as a success.
+    """
+    context, spec, period_ms = end.context, end.spec, end.archive_period_ms
+    if context.store.apply_version < RESERVED_ARCHIVE or not _is_uncharged(spec):
+        return
+    if period_ms <= min(spec.completion_retention_ms, spec.journal_retention_ms):
+        return  # Nothing stays for longer than it would anyway.
+    size = _journal_bytes(context.store, end.id)
+    if period_ms > spec.completion_retention_ms:
+        size += _record_bytes(context.store, end.id, spec, end.result)
+    if _charge(context, spec, size):
+        end.spec = replace(spec, is_charged=True)
+    else:
+        end.spec, end.archive_period_ms = replace(spec, failure_retention_ms=0), 0
 
 
 def archive(context: ApplyContext, id: InvocationId, row: Completed) -> bool:
@@ -40,11 +58,11 @@ def archive(context: ApplyContext, id: InvocationId, row: Completed) -> bool:
     store, spec, until_ms = context.store, row.spec, archived_until_ms(row)
     if row.is_archived or until_ms <= context.now_ms:
         return False
-    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
-    holds_key = is_workflow and not workflow_uses.is_superseded(store, id, spec)
-    if needs_allowance(spec.failure_retention_ms) and not _charge(context, id, row, holds_key):
-        return False
-    if holds_key:
+    if _is_uncharged(spec):  # It ended before ``RESERVED_ARCHIVE``.
+        size = _journal_bytes(store, id) + _record_bytes(store, id, spec, store.results.get(id))
+        if not _charge(context, spec, size):
+            return False
+    if _holds_key(store, id, spec):
         _move_from_key(store, id, context.object_of(spec))
         workflow_uses.set_aside(store, id, spec)
     store.invocations.put(id, replace(row, is_archived=True))
@@ -95,6 +113,12 @@ def delete(removal: Removal) -> None:
         _clear(removal.context.store, removal.id)
 
 
+def is_charged(row: Completed) -> bool:
+    """Returns whether an invocation has been granted its failure retention by the allowance."""
+    spec = row.spec
+    return needs_allowance(spec.failure_retention_ms) and (spec.is_charged or row.is_archived)
+
+
 def charge_bytes(context: ApplyContext, spec: Spec, size: int) -> bool:
     """Counts bytes towards a handler's daily allowance. Returns whether they fit."""
     charge = charge_allowance(context, spec.target, size)
@@ -103,18 +127,40 @@ def charge_bytes(context: ApplyContext, spec: Spec, size: int) -> bool:
     return charge is Charge.FITS
 
 
-def _charge(context: ApplyContext, id: InvocationId, row: Completed, holds_key: bool) -> bool:
+def _is_uncharged(spec: Spec) -> bool:
+    return needs_allowance(spec.failure_retention_ms) and not spec.is_charged
+
+
+def _charge(context: ApplyContext, spec: Spec, size: int) -> bool:
     """Counts an invocation towards its handler's daily allowance. Returns whether it fits."""
-    store, result = context.store, context.store.results.get(id)
-    size = result_bytes(result) if result is not None else 0
-    size += sum(len(entry.payload) for _, entry in store.journal.scan(id))
+    is_raised = context.store.apply_version >= RESERVED_ARCHIVE
+    size_min = ARCHIVE_CHARGE_BYTES_MIN if is_raised else ARCHIVE_V12_CHARGE_BYTES_MIN
+    return charge_bytes(context, spec, max(size, size_min))
+
+
+def _journal_bytes(store: PartitionStore, id: InvocationId) -> int:
+    """Returns the size of a journal, and of the late results that are deleted with it."""
+    size = sum(len(entry.payload) for _, entry in store.journal.scan(id))
     if store.apply_version >= LATE_RESULTS:
         size += sum(len(entry.payload) for _, entry in store.late_awakeables.scan(id))
-    if holds_key:
-        group = object_of(row.spec)
+    return size
+
+
+def _record_bytes(
+    store: PartitionStore, id: InvocationId, spec: Spec, result: Result | None
+) -> int:
+    """Returns the size of a result, and of the state and promises that are deleted with it."""
+    size = result_bytes(result) if result is not None else 0
+    if _holds_key(store, id, spec):
+        group = object_of(spec)
         size += sum(len(entry.key) + len(entry.value) for _, entry in store.state.scan(group))
         size += sum(_promise_bytes(promise) for _, promise in store.promises.scan(group))
-    return charge_bytes(context, row.spec, max(size, _CHARGED_BYTES_MIN))
+    return size
+
+
+def _holds_key(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
+    is_workflow = spec.target.kind == HandlerKind.WORKFLOW_RUN
+    return is_workflow and not workflow_uses.is_superseded(store, id, spec)
 
 
 def _move_from_key(store: PartitionStore, id: InvocationId, group: bytes) -> None:

@@ -24,7 +24,8 @@ def note_end(end: Termination) -> None:
     """Remembers a root that has failed, or has been cancelled or killed."""
     if end.result is not ERASED:
         journal = (entry for _, entry in end.context.store.journal.scan(end.id))
-        _remember(end.context, end.id, end.spec, journal)
+        # The stored row still has its failure retention, even if the allowance has refused it.
+        _remember(end.context, end.id, end.row.spec, journal)
 
 
 def note_rerun(rerun: RerunHandover) -> None:

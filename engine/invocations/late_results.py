@@ -12,8 +12,8 @@ from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import LATE_RESULTS
 from perdure.engine.commands.commands import Complete
-from perdure.engine.invocations.archive import charge_bytes
-from perdure.engine.tables.invocations import Completed, needs_allowance
+from perdure.engine.invocations.archive import charge_bytes, is_charged
+from perdure.engine.tables.invocations import Completed
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
@@ -36,8 +36,7 @@ def save(context: ApplyContext, row: Completed, command: Complete) -> None:
     suffix = _RESULTS + index_suffix(sink.completion_id)
     if store.late_awakeables.get(sink.caller, suffix) is not None:
         return  # After data loss, a call may run twice. Only the first result counts.
-    is_charged = row.is_archived and needs_allowance(row.spec.failure_retention_ms)
-    if is_charged and not charge_bytes(context, row.spec, size):
+    if is_charged(row) and not charge_bytes(context, row.spec, size):
         return
     entry = Entry(sink.type, command.payload, context.now_ms)
     store.late_awakeables.put(sink.caller, suffix, entry, size)

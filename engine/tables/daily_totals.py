@@ -48,9 +48,9 @@ class DailyTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
     names: tuple[str, str, str]
     # A single tuple is the cheapest to update and to add up.
     counts: tuple[int, ...] = NO_COUNTS
-    # The size of the failures that were archived on this day.
+    # How much of this day's allowance for failures has been used.
     archived_bytes: int = 0
-    # True once a failure hasn't been archived because of its size.
+    # True once a failure hasn't fitted into the allowance.
     has_refused: bool = False
 
 

@@ -65,6 +65,7 @@ from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, is_expiry
 from perdure.node.invoker.invoker import Invoker, InvokerStatistics
+from perdure.node.partition.archive_refusals import ArchiveRefusals
 from perdure.node.partition.delay_scan import DelayScan
 from perdure.node.partition.failure_log import FailureLog
 from perdure.node.partition.leader_ports import (
@@ -192,6 +193,7 @@ class Leader:
         self.delay_scan = DelayScan(
             store, self._propose_own, lambda id, row: self.invoker.delayed_failures.note(id, row)
         )
+        self._refusals = ArchiveRefusals()
         self.rule_adoption = RuleAdoption(store, lambda: self.rule_source, self._propose_own)
         self.timers = LeaderTimers(store, self._clock, self._fire, lambda: self.invoker)
         self.expiries = TimerService(
@@ -456,8 +458,8 @@ class Leader:
                     self.invoker.on_start_decided(action.id, action.pool, action.is_allowed)
                 case CallDecided():
                     self._undecided.decide(action.id, action.refusal)
-                case ArchiveFull() if self.failure_log is not None:
-                    self.failure_log.add_unarchived(action.handler, action.day)
+                case ArchiveFull():
+                    self._report_refusal(action)
                 case WorkflowDropped():
                     self._drop_workflow(action)
                 case StreamChanged() | ForkDecided():
@@ -563,15 +565,30 @@ class Leader:
         """Returns the number of paused invocations, or 0 on a follower."""
         return self._processor.store.paused_count if self._is_leading else 0
 
+    def find_refusals(self) -> dict[tuple[str, str, str], int]:
+        """Returns the handlers that have recently exceeded the archive's allowance, and when.
+
+        See ``ArchiveRefusals.read``. A follower returns none.
+        """
+        if not self._is_leading:
+            return {}
+        return self._refusals.read(self._processor.store, self._clock.now_ms())
+
     def waiting(self) -> int:
         """Returns the number of invocations that have a caller waiting for their result."""
         return len(self.waiters)
+
+    def _report_refusal(self, refusal: ArchiveFull) -> None:
+        self._refusals.invalidate(refusal.day)
+        if self.failure_log is not None:
+            self.failure_log.add_unarchived(refusal.handler, refusal.day)
 
     def _become_leader(self, announced: LeaderAnnounced) -> None:
         own = self._announcement
         if own is None or (own.epoch, own.incarnation) != (announced.epoch, announced.incarnation):
             return  # the announcement of another node, or of an earlier term
         self._is_leading = True
+        self._refusals = ArchiveRefusals()
         store = self._processor.store
         self._versions.start(store.apply_version)
         if self.is_read_only:

@@ -8,6 +8,7 @@ from tests.embed.admin_requests import admin
 
 from perdure import Object, Saga, Service, TerminalError, Workflow, handler, step
 from perdure.embed.testing import engine_in_test
+from perdure.engine import statistics
 from perdure.node.config.model import RetentionConfig
 from perdure.sdk.steps.step_options import DeclaredSteps
 
@@ -129,6 +130,27 @@ def retry(durable, *, from_failure, ids=None, include=()):
 
 def skips(response):
     return sorted(each["code"] for each in response["skipped"])
+
+
+def archive_notes(durable):
+    problems = admin(durable, "GET", "/perdure/cluster")["problems"]
+    return [(each["severity"], each["what"]) for each in problems if "allowance" in each["what"]]
+
+
+def test_refused_failure_promises_nothing_and_is_noted_for_a_week(durable, monkeypatch):
+    start(durable, work, "card")
+    assert not archive_notes(durable)
+    monkeypatch.setattr(statistics, "ARCHIVE_BYTES_PER_DAY_MAX", 0)
+    refused = start(durable, work, "ship")
+    promised = {each["id"]: "archived_until" in each for each in listed(durable, "result=failed")}
+    assert not promised.pop(refused) and [*promised.values()] == [True]
+    [(severity, what)] = archive_notes(durable)
+    assert severity == "note" and "LateShop/work" in what
+    durable.advance(seconds=6 * DAY_S)
+    assert [each["id"] for each in listed(durable, "result=failed")] == [*promised]
+    assert archive_notes(durable) == [(severity, what)]
+    durable.advance(seconds=2 * DAY_S)
+    assert not archive_notes(durable)
 
 
 def test_failure_shows_when_it_expires_and_when_it_is_deleted(durable):

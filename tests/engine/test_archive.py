@@ -10,9 +10,15 @@ from tests.engine.lifecycle_steps import continuation
 
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of
-from perdure.core.limits import ARCHIVE_BYTES_PER_DAY_MAX
+from perdure.core.limits import ARCHIVE_CHARGE_BYTES_MIN, MIB
+from perdure.engine import statistics
 from perdure.engine.commands.actions import Accepted, ArchiveFull, OperatorResult, Outcome
-from perdure.engine.commands.apply_version import APPLY_VERSION, ARCHIVED_FAILURES, VERSIONS
+from perdure.engine.commands.apply_version import (
+    APPLY_VERSION,
+    ARCHIVED_FAILURES,
+    RESERVED_ARCHIVE,
+    VERSIONS,
+)
 from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
@@ -107,7 +113,7 @@ def rerun(harness: EngineHarness, id: InvocationId, cut: int = 0, **fields) -> O
     row = harness.row(id)
     cut = cut or row.progress.journal_length - 1
     command = Rerun(id, row.spec.accepted_lsn, id, cut, PIN, DAY_MS, DAY_MS)
-    return propose(harness, replace(command, failure_retention_ms=WEEK_MS, **fields))
+    return propose(harness, replace(command, **{"failure_retention_ms": WEEK_MS, **fields}))
 
 
 def call_with_archive(harness: EngineHarness) -> tuple[InvocationId, InvocationId]:
@@ -204,21 +210,93 @@ def test_journal_is_kept_despite_a_shorter_retention(retention) -> None:
     check_nothing_remains(harness)
 
 
-@pytest.mark.slow
-def test_allowance_limits_only_the_default_and_is_reported_once_a_day() -> None:
+def fail_by_default(harness: EngineHarness, size: int = 0, **fields) -> InvocationId:
+    entry = input_entry([], bytes(size))
+    return fail(harness, start(harness, input=entry, failure_retention_ms=-WEEK_MS, **fields))
+
+
+def charged_bytes(harness: EngineHarness) -> int:
+    return sum(
+        row.archived_bytes for _, row in harness.partitions[0].store.daily_totals.scan(b"", 99)
+    )
+
+
+@pytest.fixture
+def small_allowance(monkeypatch) -> None:
+    """Leaves room for two small failures a day."""
+    monkeypatch.setattr(statistics, "ARCHIVE_BYTES_PER_DAY_MAX", 2 * ARCHIVE_CHARGE_BYTES_MIN)
+
+
+def test_allowance_limits_only_the_default_and_is_reported_once_a_day(small_allowance) -> None:
     harness = upgraded()
-    large = input_entry([], bytes(ARCHIVE_BYTES_PER_DAY_MAX * 2 // 5))
     for _ in range(2):
-        default = {"input": large, "failure_retention_ms": -WEEK_MS}
-        ids = [fail(harness, start(harness, **default)) for _ in range(4)]
-        others = [start(harness, e.OTHER, **default), start(harness, input=large)]
-        for id in others:
-            fail(harness, id)
-        harness.advance(DAY_MS)
-        assert sorted(map(harness.status, ids)) == ["completed", "completed", "free", "free"]
-        assert all(is_archived(harness, id) for id in others)
+        ids = [fail_by_default(harness) for _ in range(4)]
+        others = [fail_by_default(harness, target=e.OTHER), fail(harness, start(harness))]
+        assert [bool(archived_until_ms(harness.row(id))) for id in ids] == [
+            True,
+            True,
+            False,
+            False,
+        ]
         reports = [each for each in harness.take_actions() if isinstance(each, ArchiveFull)]
         assert reports == [ArchiveFull(e.SERVICE.handler_name(), harness.now_ms // DAY_MS)]
+        harness.advance(DAY_MS)
+        assert [*map(harness.status, ids)] == ["completed", "completed", "free", "free"]
+        assert all(is_archived(harness, id) for id in others)
+    check_nothing_remains(harness)
+
+
+def test_refused_failure_without_retention_leaves_nothing(small_allowance) -> None:
+    harness, none = upgraded(), {"completion_retention_ms": 0, "journal_retention_ms": 0}
+    ids = [fail_by_default(harness, **none) for _ in range(3)]
+    assert [*map(harness.status, ids)] == ["completed", "completed", "free"]
+    check_nothing_remains(harness)
+
+
+def test_longer_journal_is_charged(small_allowance) -> None:
+    harness = upgraded()
+    ids = [fail_by_default(harness, completion_retention_ms=2 * WEEK_MS) for _ in range(3)]
+    harness.advance(DAY_MS)
+    assert [bool(harness.journal(id)) for id in ids] == [True, True, False]
+    assert all(map(harness.result, ids))
+
+
+def test_failure_that_is_retained_anyway_costs_nothing() -> None:
+    harness = upgraded()
+    fail_by_default(harness, completion_retention_ms=WEEK_MS, journal_retention_ms=WEEK_MS)
+    assert charged_bytes(harness) == 0
+
+
+@pytest.mark.parametrize("keeps_id", [True, False])
+def test_only_a_rerun_with_another_id_is_charged_again(keeps_id) -> None:
+    harness = upgraded()
+    id = fail_by_default(harness)
+    new_id = id if keeps_id else harness.new_id()
+    rerun(harness, id, new_id=new_id, continues=keeps_id, failure_retention_ms=-WEEK_MS)
+    fail(harness, new_id)
+    harness.advance(DAY_MS)
+    assert is_archived(harness, new_id)
+    assert charged_bytes(harness) == ARCHIVE_CHARGE_BYTES_MIN * (1 if keeps_id else 2)
+
+
+@pytest.mark.parametrize(("is_upgraded", "size"), [(False, 1024), (True, 8192)])
+def test_failure_that_ended_at_version_12_is_charged_when_it_expires(is_upgraded, size) -> None:
+    harness = upgraded(version=RESERVED_ARCHIVE - 1)
+    id = fail_by_default(harness)
+    assert charged_bytes(harness) == 0
+    if is_upgraded:
+        propose(harness, RaiseApplyVersion(APPLY_VERSION, VERSIONS[APPLY_VERSION]))
+    harness.advance(DAY_MS)
+    assert (is_archived(harness, id), charged_bytes(harness)) == (True, size)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [RESERVED_ARCHIVE - 1, RESERVED_ARCHIVE])
+def test_version_12_keeps_its_smaller_allowance(version) -> None:
+    harness = upgraded(version=version)
+    id = fail_by_default(harness, 8 * MIB)
+    harness.advance(DAY_MS)
+    assert is_archived(harness, id) == (version == RESERVED_ARCHIVE)
 
 
 @pytest.mark.parametrize("version", [ARCHIVED_FAILURES - 1, ARCHIVED_FAILURES])

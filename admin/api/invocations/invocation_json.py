@@ -125,8 +125,8 @@ class Invocation(msgspec.Struct, kw_only=True):
     - `continued_at` is when the invocation last continued from a failure under its own ID.
       Durations and waits are measured from then.
     - `expires_at` is when a completed invocation expires for callers and handlers. If operators
-      keep it for longer, `archived_until` is when it is deleted, unless its handler's allowance has
-      run out by `expires_at`. `is_archived` is true between those two times.
+      keep it for longer, `archived_until` is when it is deleted, and `is_archived` is true between
+      those two times. A failure that exceeds its handler's daily allowance has no `archived_until`.
     - `has_incomplete_saga` is true if a compensation has failed or was skipped.
     - `left_to` lists the callers to retry instead of a call that they have awaited. It is set only
       in a list of `result=unresolved`.
