@@ -578,6 +578,7 @@ class Startup:
         # Subscribe before opening, because a leader starts its schedules and sources immediately.
         stores.registry.on_change(runtime.on_catalogue_change)
         await self._wait_until_read(runtime.upgrade.load, "the state of the upgrade")
+        stores.registry.check_version = runtime.gateway.check_version
         if metadata.cluster is None:
             await runtime.open()
         else:

@@ -63,7 +63,10 @@ FEATURES = {
         "statistics for 7 and 30 days",
         "fewer snapshot sets for large tables",
     ),
-    13: ("retries of failed sends whose sender has expired",),
+    13: (
+        "retries of failed sends whose sender has expired",
+        "archived failures of services with their own retention",
+    ),
 }
 """The user-facing names of the features that each apply version introduced."""
 

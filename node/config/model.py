@@ -395,8 +395,8 @@ class RetentionConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Once its other retention periods have passed, it is archived with its journal, and has "
         "expired for callers and handlers. `0s` turns archiving off. `auto` means seven days "
         "within a daily disk allowance for each handler, or `0s` if one of the three settings "
-        "above is set. The maximums below apply, and a service's or handler's own retention is "
-        "never extended.",
+        "above is set. The maximums below limit this period, and so does each retention period "
+        "that a service or handler sets.",
     )
     journal_ms_max: int | None = setting(
         None,

@@ -14,6 +14,7 @@ from perdure.sdk.steps.step_options import DeclaredSteps
 
 DAY_S = 86_400
 shop = Service("LateShop", elsewhere=True)
+kept = Service("LateKept", retention=30 * DAY_S, elsewhere=True)
 done = list[str]()
 outages = set[str]()
 either_day = pytest.mark.parametrize("days", [0, 5])
@@ -28,7 +29,7 @@ def _serve(durable, monkeypatch):
     done.clear()
     outages.clear()
     outages.update(("card", "receipt", "ship"))
-    durable.serve(shop, LateJob, LateOrder, LateAccount)
+    durable.serve(shop, LateJob, LateOrder, LateAccount, kept)
 
 
 @step
@@ -41,6 +42,12 @@ async def do(name: str) -> None:
 @shop.handler
 async def work(name: str) -> None:
     await do(name)
+
+
+@kept.handler
+async def fulfil() -> None:
+    await do("pack")
+    await do("ship")
 
 
 @shop.handler
@@ -130,6 +137,14 @@ def retry(durable, *, from_failure, ids=None, include=()):
 
 def skips(response):
     return sorted(each["code"] for each in response["skipped"])
+
+
+def test_longer_retention_still_lets_a_failure_continue_for_a_week(durable):
+    durable.client.using(idempotency_key="order").send(fulfil)
+    durable.advance(seconds=5 * DAY_S)
+    outages.clear()
+    assert not skips(retry(durable, from_failure=True))
+    assert done == ["pack", "ship"]
 
 
 def archive_notes(durable):

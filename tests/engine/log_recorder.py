@@ -135,6 +135,8 @@ def _is_recorded(item: pytest.Item) -> bool:
         return True
     if any(mark.name in ("hypothesis", "slow", "long") for mark in item.iter_markers()):
         return False
+    if "small_allowance" in item.fixturenames:  # The log wouldn't replay with the real limit.
+        return False
     return not hasattr(item, "callspec") or item.callspec.params.get("seed", 0) < _SEEDS_PER_TEST
 
 

@@ -7,7 +7,7 @@ from tests.engine.entries import DAY_MS
 from tests.engine.lifecycle_steps import rerun, restart
 
 from perdure.core.ids import InvocationId
-from perdure.engine import statistics
+from perdure.core.limits import ARCHIVE_BYTES_PER_DAY_MAX
 from perdure.engine.commands.actions import Accepted
 from perdure.engine.commands.apply_version import LATE_RESULTS
 from perdure.engine.commands.commands import Cancel, Invoke, Purge, PurgeJournal, Rerun
@@ -164,9 +164,9 @@ def test_results_last_as_long_as_the_journal(command) -> None:
         assert not has_saved(harness, caller)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_archived_first", [False, True])
-def test_results_count_towards_the_allowance(is_archived_first, monkeypatch) -> None:
-    monkeypatch.setattr(statistics, "ARCHIVE_BYTES_PER_DAY_MAX", 100_000)
+def test_results_count_towards_the_allowance(is_archived_first) -> None:
     harness, callers = upgraded(), []
     for _ in range(2):
         callers.append(caller := harness.new_id())
@@ -176,7 +176,7 @@ def test_results_count_towards_the_allowance(is_archived_first, monkeypatch) -> 
         callee = start_call(harness, caller)
         finish(harness, caller)
         harness.advance(1000 * is_archived_first)
-        finish(harness, callee, bytes(60_000))
+        finish(harness, callee, bytes(ARCHIVE_BYTES_PER_DAY_MAX * 3 // 5))
         harness.advance(1000)
     assert [has_saved(harness, id) for id in callers] == [True, False]
     assert [*map(harness.status, callers)] == ["completed", "completed"]

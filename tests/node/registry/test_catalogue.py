@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.node.registry.builders import make_service
 
-from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.invocations import HandlerKind, encode_failure_retention
 from perdure.node.registry.catalogue import Catalogue, Defaults, effective, locate
 from perdure.node.registry.model import (
     Deployment,
@@ -67,7 +67,7 @@ def test_retention_by_kind_and_idempotency_key(
         workflow_completion_retention_ms=20, idempotency_retention_ms=30, journal_retention_ms=40
     )
     found = effective(Defaults(), *make_service(options, Options(), kind))
-    assert found.retention(kind, has_key) == (*expected, 0)
+    assert found.retention(kind, has_key) == (*expected, -20)
 
 
 @pytest.mark.parametrize(
@@ -95,11 +95,31 @@ def test_maximums_cap_the_retention_of_failures(
 
 @pytest.mark.parametrize("name", ["journal", "idempotency", "workflow_completion"])
 @pytest.mark.parametrize("chosen", [None, _WEEK_MS])
-def test_own_retention_is_never_extended(name: str, chosen: int | None) -> None:
-    own = Options(**{f"{name}_retention_ms": Defaults().journal_retention_ms})
+@pytest.mark.parametrize(("own_ms", "period_ms"), [(0, 0), (50, 50), (4 * _WEEK_MS, _WEEK_MS)])
+def test_own_retention_caps_the_retention_of_failures(
+    name: str, chosen: int | None, own_ms: int, period_ms: int
+) -> None:
+    own = Options(**{f"{name}_retention_ms": own_ms})
+    expected = encode_failure_retention(period_ms, needs_allowance=chosen is None)
     for layers in ((own, Options()), (Options(), own)):
         found = effective(Defaults(failure_retention_ms=chosen), *make_service(*layers))
-        assert (found.plain_retention.failure_ms, found.keyed_retention.failure_ms) == (0, 0)
+        for has_key in (False, True):
+            assert found.retention(HandlerKind.SERVICE, has_key).failure_ms == expected
+
+
+def test_own_retention_turns_the_archive_off_until_the_upgrade_is_complete() -> None:
+    is_upgraded = False
+    handlers = [
+        effective(Defaults(), *make_service(options, Options()), lambda: is_upgraded)
+        for options in (Options(), Options(idempotency_retention_ms=4 * _WEEK_MS))
+    ]
+
+    def periods() -> list[int]:
+        return [each.retention(HandlerKind.SERVICE, True).failure_ms for each in handlers]
+
+    assert periods() == [-_WEEK_MS, 0]
+    is_upgraded = True
+    assert periods() == [-_WEEK_MS, -_WEEK_MS]
 
 
 def test_services_can_set_each_field_of_the_retry_policy() -> None:

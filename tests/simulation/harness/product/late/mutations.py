@@ -74,7 +74,11 @@ MUTATIONS = [
         SKIPS,
         "a call outlives its caller's journal",
         _deciding("has_lost_journal", False),
-        _tell(Saga(2, (Book(3), _FAILING_CALL)), target="workflow", retention=Retention(0, 0, 30)),
+        _tell(
+            Saga(2, (Book(3), _FAILING_CALL)),
+            target="workflow",
+            retention=Retention(workflow=30, workflow_journal=1),
+        ),
     ),
     Mutation(
         SKIPS,
@@ -83,7 +87,7 @@ MUTATIONS = [
         _tell(
             Saga(2, (Book(3, _BROKEN, _BROKEN, refunds_by_call=True),)),
             target="workflow",
-            retention=Retention(workflow=30),
+            retention=Retention(workflow=30, workflow_journal=1),
         ),
     ),
     Mutation(
@@ -209,7 +213,8 @@ MUTATIONS = [
 
 SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
     "a call outlives its caller without being archived": _tell(
-        Try(2, (Call(3, (_FAIL,), "workflow"),), (Book(4),)), retention=Retention(workflow=30)
+        Try(2, (Call(3, (_FAIL,), "workflow"),), (Book(4),)),
+        retention=Retention(workflow=30, workflow_journal=1),
     ),
     "the call around an archived child expires in a compensated saga": _tell(
         Saga(2, (Book(3), Call(4, (Call(5, (_FAIL,), "workflow"),)))),
@@ -246,6 +251,8 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
         way="start over",
     ),
     "a child's failed compensation outlives its journal": _tell(
-        Call(2, (_INCOMPLETE_SAGA,), "workflow"), retention=Retention(workflow=30), way="start over"
+        Call(2, (_INCOMPLETE_SAGA,), "workflow"),
+        retention=Retention(workflow=30, workflow_journal=1),
+        way="start over",
     ),
 }
