@@ -10,13 +10,14 @@ from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, CallDecided, CallRejected, Existing, Rejected
-from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, UNIQUE_KEYS
+from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, REPLACED_FAILURES, UNIQUE_KEYS
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.commands.pool_commands import SlotDecision
-from perdure.engine.invocations.admission import accept, create, start_or_queue
+from perdure.engine.invocations.admission import accept, create, find_rejection, start_or_queue
 from perdure.engine.invocations.coalescing import coalesce_call, start_coalesced
 from perdure.engine.invocations.ending import delete_archived, end, progress_of
 from perdure.engine.invocations.pools import take_granted
+from perdure.engine.invocations.replaced_failures import leave_record
 from perdure.engine.invocations.unique_keys import accept_unique_call
 from perdure.engine.invocations.workflow_calls import Admission, accept_shared_call, accept_start
 from perdure.engine.outcomes import QUEUE_FULL
@@ -24,6 +25,7 @@ from perdure.engine.pools.shared_pools import confirm_call, prevent_rejection
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     Completed,
+    Failure,
     HandlerKind,
     Inboxed,
     InvocationOutcome,
@@ -41,12 +43,38 @@ def accept_call(context: ApplyContext, command: Invoke) -> Admission:
     A client's call may instead be rejected, for example because a queue is full. An archived
     invocation with the same id is deleted first, so admission never finds one under that id.
     """
-    kind, known = command.target.kind, context.store.invocations.get(command.id)
-    if known is not None and isinstance(known, Completed) and known.is_archived:
-        delete_archived(context, command.id, known)
+    known = context.store.invocations.get(command.id)
+    if known is None:
+        is_plain = command.coalescing is None and command.flow is None
+        if is_plain and command.target.kind < HandlerKind.WORKFLOW_RUN:
+            return create(context, command)
+    elif isinstance(known, Completed) and known.is_archived:
+        return _replace_archived(context, command, known)
+    return _dispatch(context, command)
+
+
+def _replace_archived(context: ApplyContext, command: Invoke, row: Completed) -> Admission:
+    """Admits a call in place of an archived invocation. A failure stays listed under another ID."""
+    store, id = context.store, command.id
+    if store.apply_version < REPLACED_FAILURES:
+        delete_archived(context, id, row)
+        return _dispatch(context, command)
+    # A call that may join another invocation needs no place in the queue.
+    if command.coalescing is None and (rejection := find_rejection(context, command)) is not None:
+        return rejection
+    result = store.results.get(id)
+    delete_archived(context, id, row)
+    outcome = _dispatch(context, command)
+    if isinstance(result, Failure):
+        successor = (outcome.invocation or id) if isinstance(outcome, Accepted) else None
+        leave_record(context, id, row, result, successor)
+    return outcome
+
+
+def _dispatch(context: ApplyContext, command: Invoke) -> Admission:
+    kind = command.target.kind
     if kind < HandlerKind.WORKFLOW_RUN:
-        is_plain = known is None and command.coalescing is None and command.flow is None
-        return create(context, command) if is_plain else _admit(context, command)
+        return _admit(context, command)
     if kind in (HandlerKind.WORKFLOW_RUN, ReusableKind.START):
         return accept_start(context, command, _admit)
     return accept_shared_call(context, command, _admit)

@@ -74,7 +74,7 @@ class WaitReasons:
         If connections to other members are being rejected, the result describes that problem.
         Otherwise, the result is the default explanation, ``usual``.
         """
-        return await self._find_rejection(transport) or usual
+        return await self.find_rejection(transport) or usual
 
     async def of_metadata_wait(
         self,
@@ -93,9 +93,9 @@ class WaitReasons:
         if not isinstance(failure, MetadataUnavailable) or not self._members:
             return str(failure)
         names = self._members if quorum is None else quorum
-        return await self._find_rejection(transport) or describe_missing(names, is_new=is_new)
+        return await self.find_rejection(transport) or describe_missing(names, is_new=is_new)
 
-    async def _find_rejection(self, transport: Transport) -> str | None:
+    async def find_rejection(self, transport: Transport) -> str | None:
         """Explains why this node's connections are being rejected, or returns None if they aren't.
 
         This checks the local TLS certificate, and then probes the other members.

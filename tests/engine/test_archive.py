@@ -12,10 +12,11 @@ from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of
 from perdure.core.limits import ARCHIVE_CHARGE_BYTES_MIN, MIB
 from perdure.engine import statistics
-from perdure.engine.commands.actions import Accepted, ArchiveFull, OperatorResult, Outcome
+from perdure.engine.commands.actions import Accepted, ArchiveFull, OperatorResult, Outcome, Rejected
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     ARCHIVED_FAILURES,
+    REPLACED_FAILURES,
     RESERVED_ARCHIVE,
     VERSIONS,
 )
@@ -38,12 +39,14 @@ from perdure.engine.commands.effects import Append
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.invocations.replaced_failures import find_replaced
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.objects import get_state, peek_promise
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     CallerSink,
     Completed,
+    FlowControl,
     Source,
     SourceKind,
     Success,
@@ -52,7 +55,7 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.labels import label_prefix
-from perdure.engine.tables.ruleset import hook_key
+from perdure.engine.tables.ruleset import Rule, hook_key
 from perdure.engine.tables.table_rows import TableId
 from perdure.engine.tables.unique import OnConflict
 from perdure.engine.tables.workflow_uses import ReusableKind
@@ -352,6 +355,55 @@ def test_call_with_the_same_key_replaces_it(options) -> None:
     harness.advance(5 * DAY_MS)  # The first failure's timer must not delete the second.
     assert is_archived(harness, call.id)
     check_nothing_remains(harness)
+
+
+def replace_failure(harness: EngineHarness, target: Target) -> tuple[InvocationId, InvocationId]:
+    """Returns the IDs of a new run, and of the record of the failure that it has replaced."""
+    id = archive(harness, target, labels=LABELS)
+    assert isinstance(propose(harness, replace(make_call(harness, target), id=id)), Accepted)
+    return id, find_replaced(harness.partitions[0].store, id, harness.row(id).spec)
+
+
+@pytest.mark.parametrize("target", [e.SERVICE, ONCE, REUSED])
+def test_replaced_failure_is_listed_for_the_rest_of_its_week(target) -> None:
+    harness = upgraded()
+    id, record = replace_failure(harness, target)
+    harness.end(id, e.output())
+    harness.advance(6 * DAY_MS - 1)
+    row, result = harness.row(record), harness.partitions[0].store.results.get(record)
+    assert (row.rerun_as, row.spec.labels, result.message) == (id, LABELS, "no")
+    assert (harness.row(id), harness.journal(record)) == (None, [])
+    harness.advance(1)
+    assert harness.row(record) is None
+    check_nothing_remains(harness)
+
+
+@pytest.mark.parametrize("is_erased", [False, True])
+@pytest.mark.parametrize("target", [ONCE, REUSED])
+def test_deleting_a_replaced_failure_spares_the_new_workflow(target, is_erased) -> None:
+    harness = upgraded()
+    id, record = replace_failure(harness, target)
+    harness.end(id, e.set_state(b"s", b"new"), e.output())
+    erasure = Erase(record, label_prefix(*LABELS[0]), "customer")
+    propose(harness, erasure if is_erased else Purge(record))
+    assert (harness.row(record), workflow_data(harness)[0]) == (None, b"new")
+    assert TableId.LABELS not in {TableId(key[0]) for key in harness.partitions[0].tables()}
+    check_nothing_remains(harness)
+
+
+def test_replaced_failure_leaves_no_record_until_the_upgrade_is_complete() -> None:
+    assert replace_failure(upgraded(1, REPLACED_FAILURES - 1), ONCE)[1] is None
+
+
+def test_call_that_a_full_queue_rejects_replaces_nothing() -> None:
+    harness, flow = upgraded(), FlowControl("mail", "")
+    id = archive(harness, flow=flow)
+    harness.set_rules(mail=Rule(1, queue=1))
+    for _ in range(2):
+        start(harness, flow=flow)
+    assert isinstance(propose(harness, replace(make_call(harness, flow=flow), id=id)), Rejected)
+    assert is_archived(harness, id)
+    assert harness.journal(id) == ["Input", "Output"]
 
 
 def test_call_that_had_joined_it_starts_afresh() -> None:

@@ -31,6 +31,7 @@ from perdure.core.limits import (
     PAYLOAD_SHOWN_BYTES,
     PAYLOAD_SHOWN_BYTES_MAX,
 )
+from perdure.engine.invocations.replaced_failures import find_replaced
 from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.tables import calls
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, Started
@@ -107,6 +108,8 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         invocation.saga_reports = reports
     if isinstance(first := store.calls.get(target, calls.FIRST_FAILURE), calls.FirstFailure):
         invocation.first_failure = FirstFailure(format_time(first.at_ms), first.code, first.message)
+    if (replaced := find_replaced(store, target, row.spec)) is not None:
+        invocation.replaced_failure = format_invocation_id(replaced)
     events = EncodedRows(_EVENTS_COUNT)
     for _, event in reversed(store.events.scan(target)[-_EVENTS_COUNT:]):
         if not events.is_full:

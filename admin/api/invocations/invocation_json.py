@@ -240,6 +240,7 @@ class InvocationDetail(Invocation, kw_only=True):
     - `saga_reports` describes the latest incomplete sagas. It requires the `read` permission.
     - `changed_arguments` is set if the handler has turned out not to be deterministic.
     - `first_failure` is set if the invocation has continued from a failure under its own ID.
+    - `replaced_failure` is the ID under which an archived failure with the same key is now listed.
     """
 
     completion_retention_ms: Count
@@ -262,6 +263,7 @@ class InvocationDetail(Invocation, kw_only=True):
     saga_reports: Given[list[str]] = UNSET
     changed_arguments: Given[ChangedArguments] = UNSET
     first_failure: Given[FirstFailure] = UNSET
+    replaced_failure: Given[str] = UNSET
 
 
 def summary(

@@ -53,3 +53,9 @@ async def reserve(order: str) -> None:
     async with Saga() as saga:
         saga.undo(perform, "release", order, may_fail=True)
         await perform("reserve", order, may_fail=True)
+
+
+class Reminder(Workflow):
+    @handler
+    async def run(self) -> None:
+        await perform("mail", self.key, may_fail=True)

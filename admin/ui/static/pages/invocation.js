@@ -157,6 +157,7 @@ function Facts({ of, times }) {
     ["Long journal", of.status !== "completed" && of.journal_length >= LONG_JOURNAL_ENTRIES && `Every attempt replays ${of.journal_length.toLocaleString("en")} entries. Call continue_as_new() in the handler to start a new journal.`],
     ["Run", of.run_number],
     ["Rerun as", of.rerun_as && html`<a href=${address(["invocations", of.rerun_as])}><code>${of.rerun_as.slice(0, 12)}…</code></a>`],
+    ["Replaced failure", of.replaced_failure && html`<a href=${address(["invocations", of.replaced_failure])}><code>${of.replaced_failure.slice(0, 12)}…</code></a>`],
     ["Handler attempts", !of.step_attempts && of.attempt_count],
     ["Failed attempts", of.step_attempts?.map((/** @type {any} */ each) => html`<div>${each.step}${each.command_index && ` (step ${each.command_index})`}: ${each.failed}</div>`)],
     ["Waiting to retry", isAwaitingRetry && html`<code>${step.name}</code> <span class="muted">(at <${At} at=${step.retry_at} />)</span>`],

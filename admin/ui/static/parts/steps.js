@@ -121,7 +121,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     if (chosen >= 0 && chosen < first && !invocation.saved_at) loadFrom(chosen);
   }, [chosen]);
   useEffect(() => void (chosen >= first && area.current?.querySelector(".open")?.scrollIntoView({ block: "nearest" })), [chosen, chosen >= first]);
-  const inspection = !invocation.saved_at && html`<${Inspection} invocation=${invocation} inspector=${inspector} />`;
+  const hasLostJournal = invocation.status === "completed" && !invocation.journal_length;
+  const inspection = !invocation.saved_at && !hasLostJournal && html`<${Inspection} invocation=${invocation} inspector=${inspector} />`;
   // After a fan-out, the latest entries can all be results, which have no rows.
   const lacksSteps = all.length === 0 && first > 0 && !awaited.isPending && !invocation.saved_at;
   useEffect(() => {

@@ -1,0 +1,70 @@
+"""Keeps an archived failure in view after a new call has taken its ID.
+
+The failure moves to a derived ID as an ordinary completed invocation, so lists, search, erasure and
+expiry need no special case. Its journal doesn't move, because continuing would repeat work that the
+new call has done.
+"""
+
+from msgspec.structs import replace
+
+from perdure.core.hashing import digest_of
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.invocations.journal_writer import update_indexes
+from perdure.engine.tables.invocations import (
+    FLAGGED_SECTION,
+    Completed,
+    Failure,
+    HandlerKind,
+    Spec,
+    Status,
+    archived_until_ms,
+    outcome_key,
+    result_bytes,
+)
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.workflow_uses import Use
+
+
+def leave_record(
+    context: ApplyContext,
+    id: InvocationId,
+    row: Completed,
+    failure: Failure,
+    successor: InvocationId | None,
+) -> None:
+    """Lists a failure that the current record has deleted. ``successor`` repeats its work."""
+    store, record_id = context.store, _record_id(id, context.lsn)
+    spec = replace(row.spec, unique=b"", is_filed=False)
+    progress = replace(
+        row.progress,
+        journal_length=0,
+        command_count=0,
+        event_count=0,
+        has_attachers=False,
+        has_attempt_history=False,
+    )
+    record = replace(row, spec=spec, progress=progress, rerun_as=row.rerun_as or successor)
+    store.invocations.put(record_id, record)
+    store.results.put(record_id, spec, failure, result_bytes(failure))
+    update_indexes(store, record_id, spec, None, Status.COMPLETED)
+    store.outcomes.put(outcome_key(row.outcome, spec.created_at_ms, record_id), 0)
+    if progress.saga_flag is not None:
+        store.outcomes.put(outcome_key(FLAGGED_SECTION, spec.created_at_ms, record_id), 0)
+    if spec.target.kind >= HandlerKind.WORKFLOW_RUN:
+        # Unless the record counts as superseded, deleting it would take the new run's state along.
+        store.workflow_uses.put(record_id, Use(record_id, 0))
+    until_ms = archived_until_ms(row)
+    context.set_shared_timer(until_ms, TimerKind.EXPIRE_COMPLETION, record_id, spec.accepted_lsn)
+
+
+def find_replaced(store: PartitionStore, id: InvocationId, spec: Spec) -> InvocationId | None:
+    """Returns the ID under which the failure that a run has replaced is listed, if there is one."""
+    record_id = _record_id(id, spec.accepted_lsn)
+    return record_id if store.invocations.get(record_id) is not None else None
+
+
+def _record_id(id: InvocationId, replaced_lsn: int) -> InvocationId:
+    # The partition key stays the same, so that a split keeps both invocations together.
+    return InvocationId(id[:8] + digest_of("replaced", id, replaced_lsn)[:16])

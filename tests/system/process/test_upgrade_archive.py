@@ -1,0 +1,77 @@
+"""Upgrades a cluster from the previous release while new calls replace archived failures."""
+
+import asyncio
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from tests.support.calls import request
+from tests.support.child_process import ManagedProcess
+from tests.support.cluster import Cluster
+from tests.support.command_line import run_perdure
+from tests.support.polling import until
+from tests.support.ports import free_port, is_listening
+from tests.system.process.previous_release import CURRENT
+from tests.system.process.previous_release import previous as previous
+
+pytestmark = pytest.mark.long
+
+_PROGRAM = Path(__file__).with_name("retried_shop.py")
+_RETENTION = {"PERDURE_RETENTION__WORKFLOW_COMPLETION": "1s", "PERDURE_RETENTION__FAILURES": "1h"}
+_KEYS = [f"mail.{number}" for number in range(12)]
+
+
+async def _fail_all(cluster: Cluster) -> list[dict]:
+    """Makes a failing call with each key, and returns all invocations once they are archived."""
+    node = cluster.nodes[0]
+    for key in _KEYS:
+        response = await request(node.ingress_port, "POST", f"/Reminder/{key}/run")
+        assert response.status == 500, response
+
+    async def read() -> list[dict]:
+        return (await request(node.admin_port, "GET", "/perdure/invocations")).json()["invocations"]
+
+    return await until(read, lambda rows: all(row.get("is_archived") for row in rows))
+
+
+async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) -> None:
+    first = cluster.nodes[0]
+
+    async def run(*words: str) -> None:
+        await asyncio.to_thread(run_perdure, *words, "--admin-url", first.admin_url)
+
+    async def is_upgraded() -> bool:
+        response = await request(first.admin_port, "GET", "/perdure/cluster/upgrade")
+        return response.json()["is_complete"]
+
+    await cluster.wait_healthy()
+    await until(lambda: is_listening(service_port))
+    await first.register(service_port)
+    await first.wait_for_service("Reminder")
+    for node in cluster.nodes:
+        # As long as any replica runs the previous release, a replaced failure is deleted.
+        assert len(await _fail_all(cluster)) == len(_KEYS)
+        if node is not first:
+            await run("log", "verify")
+        assert await asyncio.to_thread(node.terminate) == 0
+        node.command = [*CURRENT, *node.command[len(old) :]]
+        node.start()
+        await run("cluster", "wait", "--timeout", "50s")
+        await cluster.wait_balanced()
+    await until(is_upgraded)
+    rows = await _fail_all(cluster)
+    assert (len(rows), sum("rerun_as" in row for row in rows)) == (2 * len(_KEYS), len(_KEYS))
+    await run("log", "verify")
+
+
+def test_replicas_agree_on_replaced_failures(tmp_path: Path, previous: tuple[str, ...]) -> None:
+    port = free_port()
+    (tmp_path / "down-mail").touch()
+    command = [*previous, "run", str(_PROGRAM), "--port", str(port)]
+    worker = ManagedProcess("worker", command, tmp_path / "worker.log", cwd=tmp_path)
+    with worker, closing(Cluster(tmp_path, _RETENTION)) as cluster:
+        for node in cluster.nodes:
+            node.command = [*previous, *node.command[len(CURRENT) :]]
+        worker.start()
+        cluster.start()
+        asyncio.run(_upgrade(cluster, previous, port))
