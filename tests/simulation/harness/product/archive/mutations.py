@@ -11,6 +11,7 @@ from tests.simulation.harness.product.mutations import Mutation, Patch
 
 from perdure.admin.api.reruns import retries
 from perdure.admin.api.reruns.safety import repeated_calls
+from perdure.admin.api.reruns.safety.undone_calls import ExpiredCalls
 from perdure.engine import statistics
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations import accept, archive, completions
@@ -103,7 +104,9 @@ MUTATIONS = [
     Mutation(
         tenant.ONCE,
         "an archived failure that made calls isn't started over",
-        patch.object(retries, "find_expired_calls", AsyncMock(return_value=())),
+        patch.object(
+            retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], []))
+        ),
         _daily("parent", _FAIL, s.Retry(from_failure=False)),
     ),
     Mutation(
