@@ -25,8 +25,8 @@ from bench.tables import commit, open_store
 from perdure.core.limits import STATISTICS_DAYS
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
-    DURATION_CLASSES,
     HOURS_PER_DAY,
+    NO_COUNTS,
     DailyTotals,
     totals_key,
 )
@@ -93,7 +93,8 @@ def _counts(dice: random.Random, calls: int) -> tuple[int, ...]:
     duration_ms = int(sum(ended) * 2_000 * dice.random())
     share = 2 * sum(ended) / _BUCKETS
     histogram = [0] * 4 + [int(share * dice.random()) for _ in range(_BUCKETS)]
-    return (*ended, *failed, duration_ms, *histogram, *[0] * (DURATION_CLASSES - len(histogram)))
+    counts = (*ended, *failed, duration_ms, *histogram)
+    return counts + NO_COUNTS[len(counts) :]
 
 
 def _disk_bytes(folder: Path) -> int:

@@ -17,13 +17,16 @@ from perdure.core.limits import (
     STATISTICS_ROWS_PER_DAY_MAX,
 )
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import RESERVED_ARCHIVE
+from perdure.engine.commands.apply_version import LONG_DURATIONS, RESERVED_ARCHIVE
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
     DURATION_MS,
     FAILED,
+    FIRST_LONG_CLASS,
     HISTOGRAM,
     HOUR_MS,
+    LONG_HISTOGRAM,
+    UNMEASURED,
     DailyTotals,
     day_prefix,
     duration_class,
@@ -53,7 +56,14 @@ def count(context: ApplyContext, target: Target, has_failed: bool, duration_ms: 
     if has_failed:
         counts[FAILED + hour] += 1
     counts[DURATION_MS] += duration_ms
-    counts[HISTOGRAM + duration_class(duration_ms)] += 1
+    if (bucket := duration_class(duration_ms)) < FIRST_LONG_CLASS:
+        counts[HISTOGRAM + bucket] += 1
+    elif context.store.apply_version < LONG_DURATIONS:
+        counts[UNMEASURED] += 1
+    else:
+        index = LONG_HISTOGRAM + bucket - FIRST_LONG_CLASS
+        counts += [0] * (index + 1 - len(counts))
+        counts[index] += 1
     totals = DailyTotals(row.names, tuple(counts), row.archived_bytes, row.has_refused)
     context.store.daily_totals.put(key, totals)
 

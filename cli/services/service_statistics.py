@@ -9,9 +9,11 @@ from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, identifier
 from perdure.cli.output import emit_rows, print_message, print_warning
 from perdure.engine.commands.apply_version import STATISTICS
-from perdure.engine.tables.daily_totals import LAST_BUCKET_START_MS
+from perdure.engine.tables.daily_totals import FIRST_LONG_START_MS
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000))
+# A percentile is the centre of a histogram bucket, which exceeds its start by this factor.
+_CENTRE_TO_START = 2**0.25
 
 
 @click.command()
@@ -29,7 +31,7 @@ def stats(context: CliContext, service: str | None, since: str) -> None:
 
     Handlers with the most failures come first, and each Django task has its own row. A missed
     deadline counts as a failure. Durations include waiting, and are accurate to about 20% up to
-    1.8 days. Longer ones are shown as >1.8 d.
+    a year. A value such as >1.8 d is a lower bound.
     """
     check_release(context, "`perdure services stats`", STATISTICS)
     query = {"range": since} | ({} if service is None else {"service": service})
@@ -47,8 +49,8 @@ def stats(context: CliContext, service: str | None, since: str) -> None:
                     "COUNT": "ended",
                     "FAILED": "failed",
                     "FAILURE RATE": _failure_rate,
-                    "MEDIAN": lambda row: _percentile(row["p50_ms"]),
-                    "P95": lambda row: _percentile(row["p95_ms"]),
+                    "MEDIAN": lambda row: _percentile(row, "p50_ms"),
+                    "P95": lambda row: _percentile(row, "p95_ms"),
                 },
             )
         what = "These invocations" if rows else "No invocations"
@@ -80,9 +82,10 @@ def _failure_rate(row: Document) -> str:
     return f"{percent:.1f}%" if 0 < percent < 10 else f"{percent:.0f}%"
 
 
-def _percentile(value: object) -> str:
-    if (milliseconds := cast(int, value)) >= LAST_BUCKET_START_MS:
-        return f">{_duration(LAST_BUCKET_START_MS)}"
+def _percentile(row: Document, field: str) -> str:
+    milliseconds = cast(int, row[field])
+    if milliseconds >= cast(int, row.get("measured_up_to_ms", FIRST_LONG_START_MS)):
+        return f">{_duration(round(milliseconds / _CENTRE_TO_START))}"
     return _duration(milliseconds)
 
 

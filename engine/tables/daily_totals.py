@@ -8,6 +8,7 @@ Names can be longer than a key may be, so they are stored in the row.
 """
 
 from bisect import bisect_right
+from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
 from math import isqrt
@@ -19,8 +20,10 @@ from perdure.core.limits import STATISTICS_ROWS_PER_DAY_MAX
 HOUR_MS = 3_600_000
 HOURS_PER_DAY = 24
 DAY_MS = HOURS_PER_DAY * HOUR_MS
-DURATION_CLASSES = 56
-"""The number of buckets in a histogram of durations. The last one starts at about two days."""
+DURATION_CLASSES = 72
+"""The number of buckets in a histogram of durations. The last one starts at about 15 months."""
+FIRST_LONG_CLASS = 55
+"""The bucket that starts at 1.8 days. It was the last one before apply version 13."""
 
 # The sections of ``DailyTotals.counts``. The first two have a number for each hour. Durations
 # by hour would make the table half as large again.
@@ -28,7 +31,11 @@ ENDED = 0
 FAILED = ENDED + HOURS_PER_DAY
 DURATION_MS = FAILED + HOURS_PER_DAY
 HISTOGRAM = DURATION_MS + 1
-NO_COUNTS = (0,) * (HISTOGRAM + DURATION_CLASSES)
+# The number of long durations that were counted before apply version 13. They have no upper bound.
+UNMEASURED = HISTOGRAM + FIRST_LONG_CLASS
+# The buckets from ``FIRST_LONG_CLASS`` on. A row has only as many of them as it needs.
+LONG_HISTOGRAM = UNMEASURED + 1
+NO_COUNTS = (0,) * LONG_HISTOGRAM
 
 STATISTICS_SINCE = b"counted"
 """The key in ``sequences`` for the time at which the partition began to count."""
@@ -38,6 +45,7 @@ STATISTICS_SINCE = b"counted"
 _BUCKET_STARTS_MS = tuple(isqrt(isqrt(1 << 2 * each - 1)) for each in range(1, DURATION_CLASSES))
 LAST_BUCKET_START_MS = _BUCKET_STARTS_MS[-1]
 """The last bucket has no upper bound, so a percentile in it may be any longer duration."""
+FIRST_LONG_START_MS = _BUCKET_STARTS_MS[FIRST_LONG_CLASS - 1]
 
 
 class DailyTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -57,6 +65,13 @@ class DailyTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def duration_class(duration_ms: int) -> int:
     """Returns the index of the histogram bucket for a duration."""
     return bisect_right(_BUCKET_STARTS_MS, duration_ms)
+
+
+def histogram_of(counts: Sequence[int]) -> list[int]:
+    """Returns a row's histogram, with each unmeasured duration in the lowest bucket possible."""
+    histogram = [*counts[HISTOGRAM:UNMEASURED], *(counts[LONG_HISTOGRAM:] or (0,))]
+    histogram[FIRST_LONG_CLASS] += counts[UNMEASURED]
+    return histogram
 
 
 def day_prefix(day: int) -> bytes:

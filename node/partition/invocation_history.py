@@ -20,7 +20,7 @@ from perdure.core.limits import HISTORY_SLOWEST_COUNT
 from perdure.engine.tables.daily_totals import DURATION_CLASSES, duration_class
 from perdure.node.partition.invocation_phases import Step, TimeBreakdown
 
-# Maximum number of handlers with their own history, which takes up to about 320 KiB each.
+# Maximum number of handlers with their own history, which takes up to about 340 KiB each.
 HISTORY_HANDLERS_MAX = 60
 # Maximum number of invocation samples and step samples per handler.
 HISTORY_SAMPLES_MAX = 128

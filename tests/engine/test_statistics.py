@@ -17,7 +17,7 @@ from perdure.core.limits import (
 )
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import InvocationEnded
-from perdure.engine.commands.apply_version import STATISTICS, VERSIONS
+from perdure.engine.commands.apply_version import LONG_DURATIONS, STATISTICS, VERSIONS
 from perdure.engine.commands.commands import Cancel, Kill, Purge, RaiseApplyVersion
 from perdure.engine.commands.effects import Fail
 from perdure.engine.commands.erasure_commands import Erase
@@ -31,10 +31,13 @@ from perdure.engine.tables.daily_totals import (
     FAILED,
     HISTOGRAM,
     HOUR_MS,
+    NO_COUNTS,
     STATISTICS_SINCE,
+    UNMEASURED,
     DailyTotals,
     day_of,
     duration_class,
+    histogram_of,
 )
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.labels import label_prefix
@@ -120,6 +123,35 @@ def test_buckets_match_the_logarithm_that_earlier_releases_use() -> None:
     for duration_ms in (each + offset for each in boundaries for offset in (-1, 0, 1)):
         expected = min(round(2 * log2(duration_ms + 1)), DURATION_CLASSES - 1)
         assert duration_class(duration_ms) == expected
+
+
+@pytest.mark.parametrize("days", [1, 2, 14, 366, 5000])
+def test_row_grows_only_as_far_as_its_longest_duration(days: int) -> None:
+    harness = upgraded()
+    id = harness.invoke()
+    harness.advance(days * DAY_MS)
+    harness.end(id, e.output())
+    ((_, row),) = rows(harness)
+    bucket = duration_class(days * DAY_MS)
+    assert histogram_of(row.counts)[bucket] == sum(row.counts[HISTOGRAM:]) == 1
+    assert (bucket == DURATION_CLASSES - 1) == (days == 5000)
+    assert row.counts[UNMEASURED] == 0
+    assert len(row.counts) == (len(NO_COUNTS) if days == 1 else HISTOGRAM + bucket + 2)
+
+
+def test_long_duration_from_before_the_upgrade_stays_unmeasured() -> None:
+    harness = harness_at(LONG_DURATIONS - 1)
+    before, after = harness.invoke(), harness.invoke()
+    harness.advance(2 * DAY_MS)
+    harness.end(before, e.output())
+    assert rows(harness)[0][1].counts[HISTOGRAM:] == (0,) * 55 + (1,)
+    upgrade = RaiseApplyVersion(LONG_DURATIONS, VERSIONS[LONG_DURATIONS])
+    harness.propose(upgrade, *harness.partitions)
+    harness.end(after, e.output())
+    ((_, row),) = rows(harness)
+    assert row.counts[UNMEASURED:] == (1, 1)
+    assert histogram_of(row.counts) == [0] * 55 + [2]
+    harness.check()
 
 
 def test_purging_and_erasing_leave_the_counts_unchanged() -> None:

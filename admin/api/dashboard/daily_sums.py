@@ -60,5 +60,7 @@ async def read_sums(
 
 
 def _add(sums: dict[K, Sequence[int]], key: K, counts: Sequence[int]) -> None:
-    known = sums.get(key)
-    sums[key] = counts if known is None else [*map(add, known, counts)]
+    if (known := sums.get(key)) is not None:
+        # Rows with long durations have more buckets.
+        counts = [*map(add, known, counts), *known[len(counts) :], *counts[len(known) :]]
+    sums[key] = counts

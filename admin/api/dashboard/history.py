@@ -36,9 +36,12 @@ from perdure.engine.tables.daily_totals import (
     DURATION_MS,
     ENDED,
     FAILED,
-    HISTOGRAM,
+    FIRST_LONG_START_MS,
     HOUR_MS,
+    LAST_BUCKET_START_MS,
+    UNMEASURED,
     duration_class,
+    histogram_of,
 )
 from perdure.engine.tables.invocations import Completed
 from perdure.node.access.permissions import Permission
@@ -125,8 +128,9 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
     - `failed` includes missed deadlines, but no other cancellations.
     - `duration_ms` is the sum of the invocations' durations.
     - `turn_ms` is the total time that they were queued before their first attempts.
-    - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms. The last bucket holds
-      every duration above 1.8 days, so a percentile beyond that is only a lower bound.
+    - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms. Its length varies.
+    - `measured_up_to_ms` is the duration beyond which a percentile is only a lower bound. It is
+      15 months, or 1.8 days if a release before 0.13.0 has counted any longer invocations.
     - `sampled` and `steps` are based on the journals of up to 128 recent invocations.
 
     For `7d` and `30d`, an entry covers all deployments, and each Django task has its own entry,
@@ -145,6 +149,7 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
     p50_ms: Count = 0
     p95_ms: Count = 0
     p99_ms: Count = 0
+    measured_up_to_ms: Count = FIRST_LONG_START_MS  # The default applies to older nodes.
     durations: list[Count]
     slowest: list[SlowInvocation]
     sampled: list[Sampled] = []
@@ -257,7 +262,8 @@ async def _read_stored(context: Context, request: Request, partition: int) -> Hi
             ended=ended,
             failed=sum(counts[FAILED:DURATION_MS]),
             duration_ms=counts[DURATION_MS],
-            durations=[*counts[HISTOGRAM:]],
+            measured_up_to_ms=FIRST_LONG_START_MS if counts[UNMEASURED] else LAST_BUCKET_START_MS,
+            durations=histogram_of(counts),
             slowest=[],
         )
         for (service, handler, task), counts in sums.by_handler.items()
@@ -317,7 +323,12 @@ def _read(context: Context, request: Request) -> History:
             continue
         if request.get(SERVICE) in (None, service) and request.get(HANDLER) in (None, handler):
             totals = HandlerTotals(
-                service=service, handler=handler, deployment=deployment, durations=[], slowest=[]
+                service=service,
+                handler=handler,
+                deployment=deployment,
+                measured_up_to_ms=LAST_BUCKET_START_MS,
+                durations=[],
+                slowest=[],
             )
             _count(totals, recorded, start_ms)
             if totals.ended:
@@ -423,6 +434,8 @@ def merge(parts: Iterable[History]) -> History:
                 incoming.task or "",
                 incoming.deployment,
             )
+            if not any(incoming.durations[duration_class(incoming.measured_up_to_ms) :]):
+                incoming.measured_up_to_ms = LAST_BUCKET_START_MS  # Nothing has reached the limit.
             known = handlers.setdefault(group_key, incoming)
             if known is not incoming:
                 _add(known, incoming)
@@ -450,6 +463,7 @@ def _add(known: HandlerTotals, incoming: HandlerTotals) -> None:
     known.failed += incoming.failed
     known.duration_ms += incoming.duration_ms
     known.turn_ms += incoming.turn_ms
+    known.measured_up_to_ms = min(known.measured_up_to_ms, incoming.measured_up_to_ms)
     known.durations = _sum(known.durations, incoming.durations)
     slowest = sorted([*known.slowest, *incoming.slowest], key=_duration, reverse=True)
     known.slowest = slowest[:HISTORY_SLOWEST_COUNT]

@@ -3,19 +3,26 @@
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 import pytest
 from tests.admin.api.running_node import RunningNode
 
+from perdure.admin.api.dashboard.history import History, merge
 from perdure.core.timestamps import format_time
 from perdure.engine.tables.daily_totals import (
     DAY_MS,
     DURATION_MS,
     ENDED,
     FAILED,
+    FIRST_LONG_CLASS,
+    FIRST_LONG_START_MS,
     HISTOGRAM,
     HOUR_MS,
+    LAST_BUCKET_START_MS,
+    LONG_HISTOGRAM,
     NO_COUNTS,
     STATISTICS_SINCE,
+    UNMEASURED,
     DailyTotals,
     duration_class,
     totals_key,
@@ -36,6 +43,15 @@ def make_row(names: tuple[str, str, str]) -> DailyTotals:
     return DailyTotals(names, tuple(counts.get(each, 0) for each in range(len(NO_COUNTS))))
 
 
+def make_long_row(handler: str, days: int | None) -> DailyTotals:
+    """Returns a row with one long call, whose duration is unmeasured if ``days`` is None."""
+    index = UNMEASURED
+    if days is not None:
+        index = LONG_HISTOGRAM + duration_class(days * DAY_MS) - FIRST_LONG_CLASS
+    counts = tuple(int(each in (ENDED, index)) for each in range(index + 1))
+    return DailyTotals(("Trials", handler, ""), counts)
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
     """A node that has counted for 33 days, with a clock that stands still."""
@@ -45,6 +61,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
     rows = [(age, make_row(BUY)) for age in (31, 30, 8, 7, 0, -1)]
     rows += [(1, make_row(names)) for names in (*TASKS, ("", "", ""))]
     rows.append((0, DailyTotals(("Shop", "archived", ""), archived_bytes=2000)))
+    for handler, durations in {"new": (2, 365, 14), "mixed": (14, None, 14)}.items():
+        rows += [(20 + age, make_long_row(handler, days)) for age, days in enumerate(durations)]
 
     async def fill() -> None:
         for partition in runtime.partitions:
@@ -97,3 +115,31 @@ def test_every_row_is_counted_once(node: RunningNode, query: str, partitions: in
         (row["service"], row["handler"], row.get("task", "")): row["ended"] for row in handlers
     }
     assert counts == {BUY: 6 * partitions} | dict.fromkeys((*TASKS, ("", "", "")), 3 * partitions)
+
+
+def test_durations_of_up_to_a_year_are_told_apart(node: RunningNode) -> None:
+    (totals,) = read(node, "range=30d&handler=new")["handlers"]
+    assert sum(totals["durations"]) == totals["ended"] == 9
+    assert totals["p50_ms"] == pytest.approx(14 * DAY_MS, rel=0.2)
+    assert totals["p95_ms"] == pytest.approx(365 * DAY_MS, rel=0.2)
+    assert totals["p95_ms"] < totals["measured_up_to_ms"]
+
+
+def test_unmeasured_duration_makes_long_percentiles_lower_bounds(node: RunningNode) -> None:
+    (totals,) = read(node, "range=30d&handler=mixed")["handlers"]
+    assert sum(totals["durations"]) == totals["ended"] == 9
+    assert totals["p50_ms"] == pytest.approx(14 * DAY_MS, rel=0.2)
+    assert totals["measured_up_to_ms"] == FIRST_LONG_START_MS
+
+
+@pytest.mark.parametrize(
+    ("bucket", "limit_ms"), [(54, LAST_BUCKET_START_MS), (55, FIRST_LONG_START_MS)]
+)
+def test_older_node_lowers_the_limit_only_if_it_has_counted_a_long_duration(
+    node: RunningNode, bucket: int, limit_ms: int
+) -> None:
+    newer, older = (read(node, "range=30d&handler=new") for _ in range(2))
+    del older["handlers"][0]["measured_up_to_ms"]
+    older["handlers"][0]["durations"] = [int(each == bucket) for each in range(56)]
+    (totals,) = merge(msgspec.convert([newer, older], list[History])).handlers
+    assert (totals.measured_up_to_ms, sum(totals.durations)) == (limit_ms, 10)

@@ -6,7 +6,7 @@ import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Terminal
 
-from perdure.engine.tables.daily_totals import DAY_MS, duration_class
+from perdure.engine.tables.daily_totals import DAY_MS, LAST_BUCKET_START_MS, duration_class
 from perdure.node.partition.invocation_history import quantile_ms
 
 SINCE = "2027-01-04T00:00:00.000Z"
@@ -42,12 +42,24 @@ def test_table_has_a_row_per_handler_and_warns_of_missing_partitions(
     assert SINCE in done.err and "unavailable: 2, 5" in done.err
 
 
-@pytest.mark.parametrize(("days", "shown"), [(1.5, "1.6 d"), (2, ">1.8 d"), (14, ">1.8 d")])
+@pytest.mark.parametrize(
+    ("days", "limit_ms", "shown"),
+    [
+        (1.5, None, "1.6 d"),
+        (2, None, ">1.8 d"),
+        (14, None, ">10 d"),
+        (14, LAST_BUCKET_START_MS, "12 d"),
+        (365, LAST_BUCKET_START_MS, "398 d"),
+        (1000, LAST_BUCKET_START_MS, ">473 d"),
+    ],
+)
 def test_duration_beyond_the_histogram_is_shown_as_a_lower_bound(
-    terminal: Terminal, admin: FakeAdminServer, days: float, shown: str
+    terminal: Terminal, admin: FakeAdminServer, days: float, limit_ms: int | None, shown: str
 ) -> None:
     median_ms = quantile_ms([0] * duration_class(int(days * DAY_MS)) + [1], 0.5)
     handlers = [row("Trials", "start", 1, 0, p50_ms=median_ms, p95_ms=median_ms)]
+    if limit_ms is not None:
+        handlers[0]["measured_up_to_ms"] = limit_ms
     history = {"since": SINCE, "handlers": handlers}
     admin.documents["GET", "/version"] = (200, {"server": "perdure", "server_version": "0.12.0"})
     admin.documents["GET", "/perdure/history?range=7d"] = (200, history)

@@ -2,8 +2,10 @@
 
 import { duration } from "./times.js";
 
-// The histogram's last bucket has no upper bound, so only its start is known.
-const LAST_BUCKET_START_MS = 2 ** (54.5 / 2);
+// A percentile is the centre of a histogram bucket, which exceeds its start by this factor.
+const CENTRE_TO_START = 2 ** 0.25;
+// Releases before 0.13.0 don't distinguish durations above this one, which is 1.8 days.
+const FIRST_LONG_START_MS = 2 ** (54.5 / 2);
 
 /** Categories of time spent. `name` is the admin API field, and `kind` is the timeline phase. */
 export const KINDS = [
@@ -13,16 +15,17 @@ export const KINDS = [
   { name: "back_off_ms", title: "Backoff", kind: "back_off" },
 ];
 
-/** @typedef {{ ended: number, failed: number, durations: number[], slowest: any[], sampled: any[], steps: any[] }} Ended
+/** @typedef {{ ended: number, failed: number, measuredUpToMs: number, durations: number[], slowest: any[], sampled: any[], steps: any[] }} Ended
  *   A history row. The last three fields are sampled. */
 
 /** Sums rows of the admin API's history. @param {any[]} rows @returns {Ended} */
 export function total(rows) {
   /** @type {Ended} */
-  const found = { ended: 0, failed: 0, durations: [], slowest: [], sampled: [], steps: [] };
+  const found = { ended: 0, failed: 0, measuredUpToMs: Infinity, durations: [], slowest: [], sampled: [], steps: [] };
   for (const row of rows) {
     found.ended += row.ended;
     found.failed += row.failed;
+    found.measuredUpToMs = Math.min(found.measuredUpToMs, row.measured_up_to_ms ?? FIRST_LONG_START_MS);
     row.durations.forEach((/** @type {number} */ count, /** @type {number} */ index) => {
       found.durations[index] = (found.durations[index] ?? 0) + count;
     });
@@ -77,10 +80,13 @@ export function percentile(durations, share) {
   return found < 0 ? null : 2 ** (found / 2);
 }
 
-/** Formats a result of `percentile`. @param {number | null} ms @returns {string} */
-export function percentileText(ms) {
+/**
+ * Formats a result of `percentile`, as a lower bound if it is too long to have been measured.
+ * @param {number | null} ms @param {number} measuredUpToMs @returns {string}
+ */
+export function percentileText(ms, measuredUpToMs = FIRST_LONG_START_MS) {
   if (ms === null) return "–";
-  return ms > LAST_BUCKET_START_MS ? `>${duration(LAST_BUCKET_START_MS)}` : duration(ms);
+  return ms > measuredUpToMs ? `>${duration(ms / CENTRE_TO_START)}` : duration(ms);
 }
 
 /**
@@ -88,13 +94,13 @@ export function percentileText(ms) {
  * or if the quantile is too long to be measured.
  * @param {Ended} ended @param {number} share @returns {Record<string, number> | null}
  */
-export function spentAt({ durations, sampled }, share) {
+export function spentAt({ durations, measuredUpToMs, sampled }, share) {
   const wanted = classOf(durations, share);
   const distance = Math.min(...sampled.map((each) => Math.abs(each.duration_class - wanted)));
   const near = sampled.filter((each) => Math.abs(each.duration_class - wanted) === distance);
   const sums = KINDS.map(({ name }) => near.reduce((sum, each) => sum + each[name], 0));
   const total = sums.reduce((sum, each) => sum + each, 0);
-  if (wanted < 0 || total === 0 || 2 ** (wanted / 2) > LAST_BUCKET_START_MS) return null;
+  if (wanted < 0 || total === 0 || 2 ** (wanted / 2) > measuredUpToMs) return null;
   return Object.fromEntries(KINDS.map(({ name }, index) => [name, (sums[index] / total) * 2 ** (wanted / 2)]));
 }
 
@@ -167,7 +173,7 @@ const WORSE = 3;
 const NEARLY_ALL = 0.9;
 
 /** @typedef {{ deployment: any, former: any, services: string[], now: Side, before: Side, isBad: boolean }} Change
- * @typedef {{ ended: number, failed: number, failing: number, p95: number | null }} Side */
+ * @typedef {{ ended: number, failed: number, failing: number, p95: number | null, measuredUpToMs: number }} Side */
 
 /**
  * Compares each latest deployment with its predecessor for the same services.
@@ -204,7 +210,7 @@ export function changes(deployments, handlers, failures) {
 /** @param {any} deployment @param {string[]} services @param {any[]} handlers @param {any[]} failures @returns {Side} */
 function side(deployment, services, handlers, failures) {
   const rows = handlers.filter((row) => row.deployment === deployment.id && services.includes(row.service));
-  const { ended, failed, durations } = total(rows);
+  const { ended, failed, measuredUpToMs, durations } = total(rows);
   // An invocation that fails before its first step isn't pinned to a deployment yet, so attribute
   // it to the latest one.
   const isOwn = (/** @type {any} */ group) =>
@@ -212,7 +218,7 @@ function side(deployment, services, handlers, failures) {
     (group.deployments.includes(deployment.id) ||
       (group.deployments.length === 0 && deployment.use.latest_of.includes(group.service) && group.first_at >= deployment.created_at));
   const failing = failures.filter(isOwn).reduce((sum, group) => sum + (group.by_deployment?.[deployment.id] ?? group.count), 0);
-  return { ended, failed, failing, p95: percentile(durations, 0.95) };
+  return { ended, failed, failing, p95: percentile(durations, 0.95), measuredUpToMs };
 }
 
 /**

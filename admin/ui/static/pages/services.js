@@ -47,7 +47,7 @@ export default function Services() {
           <td class="end number">${inFlight || overview?.is_complete === false ? html`<a href=${address(["invocations"], { view: "flight", service: name })}>${countText(inFlight, overview.is_complete)}</a>` : "–"}</td>
           <td class="end number">${history ? rateText(ended.ended / minutes) : ""}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
-          <td class="end number wide">${percentileText(p95)}</td>
+          <td class="end number wide">${percentileText(p95, ended.measuredUpToMs)}</td>
         </tr>`;
       })}</tbody>
     </table>`}<//>`}

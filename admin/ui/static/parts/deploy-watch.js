@@ -56,7 +56,7 @@ export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false
 }
 
 /** @param {{ of: import("../lib/history.js").Side }} props */
-function Side({ of: { ended, failed, failing, p95 } }) {
+function Side({ of: { ended, failed, failing, p95, measuredUpToMs } }) {
   if (ended + failing === 0) return "no completed calls in the last hour";
-  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} ${failing === 0 ? "failed" : failed === 0 ? "failing" : "failed or failing"}${p95 === null ? "" : `, p95 ${percentileText(p95)}`}`;
+  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} ${failing === 0 ? "failed" : failed === 0 ? "failing" : "failed or failing"}${p95 === null ? "" : `, p95 ${percentileText(p95, measuredUpToMs)}`}`;
 }

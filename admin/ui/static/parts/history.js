@@ -111,7 +111,7 @@ function Totals({ rows, range, hasService }) {
   const [shown, show] = useState(hasService ? SHOWN : 4 * SHOWN);
   return html`<table class="rows stacked totals" aria-label="Totals by handler">
     <thead><tr><th>${rows.every(({ task }) => task) ? "Task" : "Handler"}</th>${["Finished", "Failed", "Median", "p95"].map((title) => html`<th class="end">${title}</th>`)}</tr></thead>
-    <tbody>${rows.slice(0, shown).map(({ service, handler, task, ended, failed, durations }) => {
+    <tbody>${rows.slice(0, shown).map(({ service, handler, task, ended, failed, measuredUpToMs, durations }) => {
       // Tasks and built-in services have no page of their own.
       const link = task || service.startsWith("perdure.") ? address(["invocations"], { service, handler, key: task }) : address(["services", service, handler], { range: range.days ? range.name : "" });
       return html`<tr key=${`${service}/${handler}/${task}`}>
@@ -119,7 +119,7 @@ function Totals({ rows, range, hasService }) {
           task && handler !== "run" && html` <span class="tag">schedule</span>`}</td>
         <td class="end number">${grouped(ended)}<span class="narrow"> finished</span></td>
         <td class=${`end number ${failed ? "bad" : "muted"}`}>${percent(failed, ended)}${failed > 0 && ` (${grouped(failed)})`}<span class="narrow"> failed</span></td>
-        ${[0.5, 0.95].map((share, index) => html`<td class="end number"><span class="narrow">${index ? "p95" : "median"} </span>${percentileText(percentile(durations, share))}</td>`)}
+        ${[0.5, 0.95].map((share, index) => html`<td class="end number"><span class="narrow">${index ? "p95" : "median"} </span>${percentileText(percentile(durations, share), measuredUpToMs)}</td>`)}
       </tr>`;
     })}</tbody>
   </table>

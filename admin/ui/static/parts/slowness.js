@@ -37,7 +37,7 @@ function Handler({ name, service, of }) {
       ${index === 0 && html`<th scope="rowgroup" rowspan=${SHARES.length}><a href=${address(["services", service, name])}>${name}</a>
         <p class="muted">${grouped(of.ended)} finished${of.failed > 0 && html`, <span class="bad">${percent(of.failed, of.ended)} failed</span>`}</p></th>`}
       <td class="muted">${title}</td>
-      <td class="end number">${percentileText(ms)}</td>
+      <td class="end number">${percentileText(ms, of.measuredUpToMs)}</td>
       ${KINDS.map(({ name: field }) => html`<td class="end number wide muted">${spent && spent[field] >= 1 ? duration(spent[field]) : "–"}</td>`)}
     </tr>`;
   })}</tbody>`;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compare } from "../../../../admin/ui/static/lib/comparisons.js";
 import { completions, excluding, formatFilter, parseFilter } from "../../../../admin/ui/static/lib/filters.js";
-import { changes, curve, percent, percentile, percentileText, slowestSteps, spentAt, trouble } from "../../../../admin/ui/static/lib/history.js";
+import { changes, curve, percent, percentile, percentileText, slowestSteps, spentAt, total, trouble } from "../../../../admin/ui/static/lib/history.js";
 import { joined } from "../../../../admin/ui/static/lib/journal.js";
 import { example } from "../../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../../admin/ui/static/lib/sentences.js";
@@ -232,7 +232,15 @@ test("a percentile in the last bucket is only a lower bound", () => {
   const only = (bucket) => Array.from({ length: 56 }, (_, index) => Number(index === bucket));
   assert.deepEqual([-1, 54, 55].map((bucket) => percentileText(percentile(only(bucket), 0.5))), ["–", "1 day 13 h", ">1 day 20 h"]);
   const sampled = [{ duration_class: 55, count: 1, turn_ms: 0, work_ms: 2, waiting_ms: 1_209_600_000, back_off_ms: 0 }];
-  assert.equal(spentAt({ durations: only(55), sampled }, 0.5), null);
+  assert.equal(spentAt(total([{ durations: only(55), slowest: [], sampled }]), 0.5), null);
+});
+
+test("a long percentile is a lower bound only if some row hasn't measured it", () => {
+  const row = { durations: [...Array(60).fill(0), 1], slowest: [] };
+  const measured = { ...row, measured_up_to_ms: 2 ** 35.25 };
+  const median = ({ durations, measuredUpToMs }) => percentileText(percentile(durations, 0.5), measuredUpToMs);
+  assert.match(median(total([measured])), /^12 days/);
+  assert.match(median(total([measured, row])), /^>10 days/);
 });
 
 test("a number has a gap in minutes that nobody counted", () => {
