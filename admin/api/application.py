@@ -88,6 +88,7 @@ from perdure.admin.api.invocations import (
     inspection,
     listing,
     queue_position,
+    stored_result,
     times,
 )
 from perdure.admin.api.invocations.detail import JOINED, follow_joined
@@ -192,6 +193,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *listing.ROUTES,
     *input_previews.ROUTES,
     *detail.ROUTES,
+    *stored_result.ROUTES,
     *explanation.ROUTES,
     *children.ROUTES,
     *times.ROUTES,

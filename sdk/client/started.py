@@ -114,11 +114,10 @@ class Handle(Generic[R]):
         return found
 
     async def _attach(self, limit_s: float) -> bytes:
-        client, path = self._origin[0], f"{self._path}/attach"
         if limit_s == inf:
-            return await client.request("GET", path, b"", {}, wait_s=None)
+            return await self._fetch_result(None)
         try:
-            return (await client.fetch("GET", path, b"", {}, wait_s=None, limit_s=limit_s)).body
+            return await self._fetch_result(limit_s)
         except TimeoutError as error:
             if isinstance(error, TerminalError):  # the handler's own error may inherit from both
                 raise
@@ -126,6 +125,12 @@ class Handle(Generic[R]):
                 f"the result of {self.id} didn't arrive within {limit_s:g} s. The invocation has "
                 "not been cancelled, so you can wait for it again"
             ) from None
+
+    async def _fetch_result(self, limit_s: float | None) -> bytes:
+        client, path = self._origin[0], f"{self._path}/attach"
+        if limit_s is None:
+            return await client.request("GET", path, b"", {}, wait_s=None)
+        return (await client.fetch("GET", path, b"", {}, wait_s=None, limit_s=limit_s)).body
 
     async def _read_status(self) -> Status:
         client, _ = self._origin
@@ -415,7 +420,9 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 class Listed(Details, Handle[Any], frozen=True):
     """A snapshot of an invocation, as returned by ``Client.list`` and ``Started.describe``.
 
-    It has the same methods as ``Started``, except that ``status`` is an attribute.
+    It has the same methods as ``Started``, except that ``status`` is an attribute. If the
+    invocation has completed, ``result`` works even while it is archived, which requires the
+    ``read`` permission, and never returns the result of a newer call with the same key.
 
     Attributes:
         id: The ID of the invocation.
@@ -434,6 +441,14 @@ class Listed(Details, Handle[Any], frozen=True):
             ``"deadline"`` or ``"replaced"``. Otherwise None.
         has_incomplete_saga: Whether a compensation has failed or was skipped.
     """
+
+    async def _fetch_result(self, limit_s: float | None) -> bytes:
+        from perdure.sdk.client.stored_results import fetch_stored_result  # rarely needed
+
+        content = None
+        if self.completed_at is not None:
+            content = await fetch_stored_result(self._origin[0], self.id, self.created_at, limit_s)
+        return await super()._fetch_result(limit_s) if content is None else content
 
 
 class Events(AsyncIterator[bytes]):

@@ -37,7 +37,7 @@ CYCLES = [
     (
         "sdk.client",
         "async_client bulk_sends client_call erasure inspection schedules selection signals "
-        "started",
+        "started stored_results",
     ),
     # An attempt, its event loop, its steps and its sagas call each other. Add no module.
     (

@@ -82,6 +82,19 @@ def test_joined_call_leads_only_to_a_visible_invocation(closed_node: RunningNode
         assert operator.list(labels={"suite": "joined"}).kill().done == 2
 
 
+@pytest.mark.slow
+def test_listed_result_is_hidden_from_a_key_that_may_only_look(closed_node: RunningNode) -> None:
+    labels = {"suite": "results"}
+    with connect(closed_node, "admin") as admin:
+        headers = {"content-type": "application/json", "x-perdure-labels": "suite=results"}
+        admin.request("POST", "/Probe/echo", b'"secret"', headers)
+        assert [run.result() for run in admin.list(labels=labels)] == ["secret"]
+    with connect(closed_node, "viewer") as viewer:
+        [run] = viewer.list(labels=labels)
+        with pytest.raises(AccessRefused):
+            run.result()
+
+
 def test_bulk_signal_needs_both_rights_for_an_invocation() -> None:
     grants = [Grant(role=Role.CALLER), Grant(rights=(Permission.ACT,), services=("Own",))]
     viewer = acting_viewer(Caller("key/mixed", grants), Permission.COMPLETE)
