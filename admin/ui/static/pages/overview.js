@@ -191,7 +191,7 @@ function Services({ of, isComplete, range, history, registered }) {
           })}</div></td>
           <td class="end number wide">${!isLoaded ? "–" : mainHandler(byName.get(service)) ? counted(ended.ended, "run") : grouped(ended.ended)}</td>
           <td class=${`end number wide${ended.failed ? " bad" : " muted"}`}>${percent(ended.failed, ended.ended)}</td>
-          <td class="end number wide">${percentileText(p95)}</td>
+          <td class="end number wide">${percentileText(p95, ended.measuredUpToMs)}</td>
         </tr>`;
       })}</tbody>
     </table>`}<//>
