@@ -176,7 +176,11 @@ MUTATIONS = [
         EFFECTS,
         "a rerun's grandchild has expired",
         _NO_REFUSAL,
-        _tell(Call(2, (_CHILD,)), _FAIL, way="rerun"),
+        # The rerun warns of the first story's call, so only the second one's effects are checked.
+        Scenario(
+            (Story(Call(1, (Call(2, (_CHILD,)), _FAIL))), Story(Call(3, (Book(4, _BROKEN),)))),
+            way="rerun",
+        ),
     ),
     Mutation(
         EFFECTS,
