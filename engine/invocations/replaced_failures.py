@@ -11,11 +11,14 @@ from perdure.core.hashing import digest_of
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations.journal_writer import update_indexes
+from perdure.engine.invocations.transition_types import Termination
+from perdure.engine.outcomes import QUEUE_FULL
 from perdure.engine.tables.invocations import (
     FLAGGED_SECTION,
     Completed,
     Failure,
     HandlerKind,
+    InvocationOutcome,
     Spec,
     Status,
     archived_until_ms,
@@ -57,11 +60,26 @@ def leave_record(
         store.workflow_uses.put(record_id, Use(record_id, 0))
     until_ms = archived_until_ms(row)
     context.set_shared_timer(until_ms, TimerKind.EXPIRE_COMPLETION, record_id, spec.accepted_lsn)
+    if (new := store.invocations.get(id)) is not None:
+        store.invocations.put(id, replace(new, spec=replace(new.spec, replaced_lsn=context.lsn)))
+
+
+def reopen_if_abandoned(end: Termination) -> None:
+    """Marks a replaced failure as unresolved again if the new run is stopped or rejected."""
+    store = end.context.store
+    is_stopped = end.outcome in (InvocationOutcome.CANCELLED, InvocationOutcome.KILLED)
+    if not ((is_stopped and not end.has_missed_deadline) or end.result == QUEUE_FULL):
+        return
+    record = store.invocations.get(record_id := _record_id(end.id, end.spec.replaced_lsn))
+    if isinstance(record, Completed) and record.rerun_as == end.id:
+        store.invocations.put(record_id, replace(record, rerun_as=None))
 
 
 def find_replaced(store: PartitionStore, id: InvocationId, spec: Spec) -> InvocationId | None:
     """Returns the ID under which the failure that a run has replaced is listed, if there is one."""
-    record_id = _record_id(id, spec.accepted_lsn)
+    if not spec.replaced_lsn:
+        return None
+    record_id = _record_id(id, spec.replaced_lsn)
     return record_id if store.invocations.get(record_id) is not None else None
 
 

@@ -354,3 +354,14 @@ def test_send_that_fails_long_after_its_sender_has_expired_is_retried(durable, f
     outages.clear()
     assert not skips(retry(durable, from_failure=from_failure))
     assert done == ["receipt"]
+
+
+@either_retry
+def test_retry_warns_of_a_replaced_failure_even_after_its_record_has_expired(durable, from_failure):
+    for days in (2, 6):
+        durable.client.send(LateJob("card").run)
+        durable.advance(seconds=5)
+        durable.advance(seconds=days * DAY_S)
+    report = durable.client.list(status="failed").retry(from_failure=from_failure)
+    assert (report.done, report.skipped) == (1, 0)
+    assert "replaced_failure" in {each.code for each in report.warnings}

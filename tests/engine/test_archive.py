@@ -391,6 +391,14 @@ def test_deleting_a_replaced_failure_spares_the_new_workflow(target, is_erased) 
     check_nothing_remains(harness)
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_replaced_failure_is_unresolved_again_only_if_the_new_run_is_stopped(is_killed) -> None:
+    harness = upgraded()
+    id, record = replace_failure(harness, ONCE)
+    propose(harness, Kill(id)) if is_killed else fail(harness, id)
+    assert harness.row(record).rerun_as == (None if is_killed else id)
+
+
 def test_replaced_failure_leaves_no_record_until_the_upgrade_is_complete() -> None:
     assert replace_failure(upgraded(1, REPLACED_FAILURES - 1), ONCE)[1] is None
 

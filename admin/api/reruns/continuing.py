@@ -17,7 +17,7 @@ from perdure.admin.api.reruns.retry_messages import (
     WaitingCaller,
     with_run,
 )
-from perdure.admin.api.reruns.risks import find_dropped_deadline, find_old_keys, merge_risks
+from perdure.admin.api.reruns.risks import find_old_keys, find_own_risks, merge_risks
 from perdure.admin.api.reruns.safety.failure_points import FailurePoint, Obstacle
 from perdure.admin.api.reruns.safety.rerun_points import Cut
 from perdure.admin.api.reruns.safety.stored_failures import read_failure
@@ -70,7 +70,7 @@ async def continue_tree(
     if store.apply_version >= KEPT_IDENTITY:  # Older nodes can't decode these warnings.
         verdict = replace(verdict, warnings=(*verdict.warnings, *_warnings_of(point)))
     old_keys = find_old_keys(store, target, row.spec, point.steps, context.clock.now_ms())
-    verdict = replace(verdict, risks=(*verdict.risks, *old_keys, *find_dropped_deadline(row.spec)))
+    verdict = replace(verdict, risks=(*verdict.risks, *old_keys, *find_own_risks(row.spec)))
     if row.spec.target.kind == HandlerKind.EXCLUSIVE:
         has_used_state = has_stale_reads(store, target, row.spec, is_claimed=True)
         verdict = replace(verdict, objects=((lock_of(row.spec).hex(), has_used_state),))

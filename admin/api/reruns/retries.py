@@ -28,7 +28,7 @@ from perdure.admin.api.reruns.retry_messages import (
     with_run,
 )
 from perdure.admin.api.reruns.retry_order import has_newer_success
-from perdure.admin.api.reruns.risks import find_dropped_deadline
+from perdure.admin.api.reruns.risks import find_own_risks
 from perdure.admin.api.reruns.safety import evidence
 from perdure.admin.api.reruns.safety.compensations import (
     Cleanup,
@@ -230,7 +230,7 @@ async def _start(
     context: Context, retry: Retry, verdict: RetryVerdict, options: RetryOptions
 ) -> RetryVerdict:
     """Starts a retry or, in a dry run, only checks it."""
-    verdict = replace(verdict, risks=(*verdict.risks, *find_dropped_deadline(retry.row.spec)))
+    verdict = replace(verdict, risks=(*verdict.risks, *find_own_risks(retry.row.spec)))
     if options.dry_run:
         await prepare_retry(context, retry)
         return verdict

@@ -1,11 +1,11 @@
-"""Warns of what a rerun no longer guarantees: old idempotency keys, and dropped deadlines.
+"""Warns of what a rerun no longer guarantees: old idempotency keys, deadlines and earlier runs.
 
-Neither is a reason to skip an invocation. Only the operator knows how long a provider remembers
-keys, and whether a deadline was just a time limit.
+None of them is a reason to skip an invocation. Only the operator knows how long a provider
+remembers keys, and whether a deadline was just a time limit.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from perdure.admin.api.reruns.retry_messages import Risk
 from perdure.core.ids import InvocationId
@@ -29,6 +29,10 @@ _OLD_KEY_REASON = (
     "{} runs again with an idempotency key that its provider may have forgotten, as many do after "
     "a day. If an earlier attempt took effect, it happens twice: check with the provider"
 )
+_REPLACED_REASON = (
+    "this call to {} took the key of an earlier failure, and doesn't know which steps that run "
+    "completed. They run again, with new idempotency keys: check that this is safe"
+)
 
 
 def find_old_keys(
@@ -44,12 +48,13 @@ def find_old_keys(
     return merge_risks(Risk(OLD_KEY, _OLD_KEY_REASON.format(_describe(name))) for name in names)
 
 
-def find_dropped_deadline(spec: Spec) -> tuple[Risk, ...]:
-    """Warns if an invocation has a deadline, which no rerun inherits."""
-    if not spec.deadline_ms:
-        return ()
+def find_own_risks(spec: Spec) -> Iterator[Risk]:
+    """Warns of a deadline, which no rerun inherits, and of an earlier failure with the same key."""
     name = spec.target.handler_name()
-    return (Risk(DROPS_DEADLINE, f"{name} had a deadline, but runs again without one"),)
+    if spec.deadline_ms:
+        yield Risk(DROPS_DEADLINE, f"{name} had a deadline, but runs again without one")
+    if spec.replaced_lsn:
+        yield Risk("replaced_failure", _REPLACED_REASON.format(name))
 
 
 def merge_risks(risks: Iterable[Risk], named: set[Risk] | None = None) -> tuple[Risk, ...]:

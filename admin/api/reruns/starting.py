@@ -8,7 +8,7 @@ from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations.deployment_choice import KEEP, LATEST, repin
 from perdure.admin.api.invocations.rejections import explain_rejection
 from perdure.admin.api.reruns.retry_messages import Risk
-from perdure.admin.api.reruns.risks import find_dropped_deadline
+from perdure.admin.api.reruns.risks import find_own_risks
 from perdure.admin.api.reruns.safety.evidence import has_outlived_workflow
 from perdure.admin.api.reruns.safety.killed_sends import check_killed_sends
 from perdure.admin.api.reruns.safety.owed_compensations import check_compensations
@@ -155,7 +155,7 @@ async def prepare_restart(
         options = _current_options(context, target, spec, route)
         command = replace(command, options=options)
     warnings = await _check(context, command, from_index + 1, force)
-    return Prepared(command, [*warnings, *find_dropped_deadline(spec)])
+    return Prepared(command, [*warnings, *find_own_risks(spec)])
 
 
 async def prepare_rerun(
@@ -188,7 +188,7 @@ async def prepare_rerun(
         row = _completed(row, text)
     command = _make_rerun(context, target, row, point, deployment)
     warnings = await _check(context, command, command.cut, force)
-    return Prepared(command, [*warnings, *find_dropped_deadline(row.spec)])
+    return Prepared(command, [*warnings, *find_own_risks(row.spec)])
 
 
 async def start_rerun(context: Context, command: Rerun | Restart) -> InvocationId:

@@ -21,17 +21,15 @@ _RETENTION = {"PERDURE_RETENTION__WORKFLOW_COMPLETION": "1s", "PERDURE_RETENTION
 _KEYS = [f"mail.{number}" for number in range(12)]
 
 
-async def _fail_all(cluster: Cluster) -> list[dict]:
-    """Makes a failing call with each key, and returns all invocations once they are archived."""
-    node = cluster.nodes[0]
-    for key in _KEYS:
-        response = await request(node.ingress_port, "POST", f"/Reminder/{key}/run")
+async def _list(cluster: Cluster) -> list[dict]:
+    response = await request(cluster.nodes[0].admin_port, "GET", "/perdure/invocations")
+    return response.json()["invocations"]
+
+
+async def _fail(cluster: Cluster, keys: list[str]) -> None:
+    for key in keys:
+        response = await request(cluster.nodes[0].ingress_port, "POST", f"/Reminder/{key}/run")
         assert response.status == 500, response
-
-    async def read() -> list[dict]:
-        return (await request(node.admin_port, "GET", "/perdure/invocations")).json()["invocations"]
-
-    return await until(read, lambda rows: all(row.get("is_archived") for row in rows))
 
 
 async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) -> None:
@@ -48,19 +46,22 @@ async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) ->
     await until(lambda: is_listening(service_port))
     await first.register(service_port)
     await first.wait_for_service("Reminder")
-    for node in cluster.nodes:
+    await _fail(cluster, _KEYS)
+    await until(lambda: _list(cluster), lambda rows: all(row.get("is_archived") for row in rows))
+    for number, node in enumerate(cluster.nodes):
         # As long as any replica runs the previous release, a replaced failure is deleted.
-        assert len(await _fail_all(cluster)) == len(_KEYS)
-        if node is not first:
-            await run("log", "verify")
+        await _fail(cluster, _KEYS[number::4])
+        assert len(await _list(cluster)) == len(_KEYS)
         assert await asyncio.to_thread(node.terminate) == 0
         node.command = [*CURRENT, *node.command[len(old) :]]
         node.start()
         await run("cluster", "wait", "--timeout", "50s")
         await cluster.wait_balanced()
+        await run("log", "verify")
     await until(is_upgraded)
-    rows = await _fail_all(cluster)
-    assert (len(rows), sum("rerun_as" in row for row in rows)) == (2 * len(_KEYS), len(_KEYS))
+    await _fail(cluster, last := _KEYS[3::4])
+    rows = await _list(cluster)
+    assert len(rows) - len(_KEYS) == sum("rerun_as" in row for row in rows) == len(last)
     await run("log", "verify")
 
 
