@@ -261,13 +261,16 @@ async def _add_expired_calls(
 ) -> Facts:
     if point is not None and not point.restarts_saga:
         return facts
-    expired = await find_expired_calls(context, target, row, 1 if point is None else point.cut)
+    cut = 1 if point is None else point.cut
+    expired = await find_expired_calls(context, target, row, cut, retries_children=point is None)
     handlers = {
         f"{each.partition('/')[0]}/{each.rpartition('/')[2]}" for each in expired.compensated
     }
     may_hide = may_hide_unique_calls(handlers, options.saga_handlers)
     return replace(
-        facts, has_expired_calls=bool(may_hide or expired.workflows_and_keyed or expired.ordinary)
+        facts,
+        has_expired_calls=bool(may_hide or expired.workflows_and_keyed or expired.ordinary),
+        has_stranded_child=bool(expired.stranded) and "handled" not in options.include,
     )
 
 

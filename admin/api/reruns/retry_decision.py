@@ -167,6 +167,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_outlived_workflow: bool = False
     # It would repeat calls that may no longer be deduplicated.
     has_expired_calls: bool = False
+    # It would attach to a failed child that is skipped, because the child's own caller has expired.
+    has_stranded_child: bool = False
     # It would start over, but could continue instead without repeating any call.
     can_continue: bool = False
     # The remaining fields also cover the descendants that a retry would repeat.
@@ -206,6 +208,7 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.is_cancelled, "cancelled"),
         (facts.has_succeeded_saga, "saga_succeeded"),
         (facts.may_hide_step or facts.may_hide_saga or facts.has_expired_calls, "unverified"),
+        (facts.has_stranded_child, "unverified"),
         (facts.is_caller_skipped, "caller_skipped"),
     )
     for applies, code in rules:
@@ -238,6 +241,11 @@ def explain_skip(facts: Facts, skip: SkipCode | None) -> str:
         case "unverified" if facts.has_expired_calls:
             advice = ": use `--from-failure` to keep their results" if facts.can_continue else ""
             return _EXPIRED_CALLS + advice
+        case "unverified" if facts.has_stranded_child:
+            return (
+                "it would get the old failure of a child workflow or a call with an idempotency "
+                "key, whose first caller has expired. To retry both, use `--include handled`"
+            )
         case _:
             return ""
 

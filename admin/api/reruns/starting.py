@@ -289,7 +289,7 @@ async def _check_expired(
     """Refuses to repeat what was meant to run once, and warns if that can't be ruled out."""
     if (row := context.gateway.store(partition_key_of(target)).invocations.get(target)) is None:
         return []  # The engine rejects the command.
-    once, ordinary, compensated = await find_expired_calls(context, target, row, cut)
+    once, ordinary, compensated, _ = await find_expired_calls(context, target, row, cut)
     ordinary += compensated
     if has_outlived_workflow(context, target, row) and not force:
         raise Unprocessable(

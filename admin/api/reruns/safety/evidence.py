@@ -85,6 +85,23 @@ def counts_as_expired(callee: Invocation) -> bool:
     return unless_archived(callee) is None or (has_failed and has_archived_work(callee))
 
 
+def has_stranded_child(
+    context: Context, id: InvocationId, rerun: Invocation, child_created_at_ms: int
+) -> bool:
+    """Returns whether a failed child belongs to an earlier run that may have expired.
+
+    Nothing then shows that the child is still needed, so it isn't retried along with ``rerun``.
+    """
+    is_inherited = (
+        origin_of(id, rerun.spec) != id and child_created_at_ms < rerun.spec.created_at_ms
+    )
+    return (
+        is_inherited
+        and _read_original(context, id, rerun) is None
+        and may_have_expired(context, id, rerun, rerun.spec.target.service)
+    )
+
+
 def is_newcomer(context: Context, service: str, called_at_ms: int, created_at_ms: int) -> bool:
     """Returns whether the invocation with a callee's ID may have replaced an expired callee."""
     gap_ms = created_at_ms - called_at_ms
@@ -135,6 +152,11 @@ def _began_at_ms(context: Context, id: InvocationId, row: Invocation) -> int:
     if known_ms := first_created_at_ms(row.spec):
         return known_ms
     # Before apply version 13, a rerun didn't record this.
-    origin = context.gateway.store(partition_key_of(id)).invocations.get(origin_of(id, row.spec))
-    is_earlier = origin is not None and origin.spec.accepted_lsn < row.spec.accepted_lsn
-    return first_created_at_ms(origin.spec) if origin is not None and is_earlier else 0
+    original = _read_original(context, id, row)
+    return first_created_at_ms(original.spec) if original is not None else 0
+
+
+def _read_original(context: Context, id: InvocationId, rerun: Invocation) -> Invocation | None:
+    """Returns a rerun's first run, unless that is gone or a newcomer has taken its ID."""
+    row = context.gateway.store(partition_key_of(id)).invocations.get(origin_of(id, rerun.spec))
+    return row if row is not None and row.spec.accepted_lsn < rerun.spec.accepted_lsn else None

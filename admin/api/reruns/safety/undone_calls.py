@@ -28,6 +28,7 @@ from perdure.admin.api.reruns.safety.rerun_points import undone_entries
 from perdure.core.errors import Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.commands.apply_version import RERUNS_AWAIT_CLEANUP
+from perdure.engine.invocations import late_results
 from perdure.engine.invocations.children import RecordedCall, calls_in
 from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.tables.invocations import (
@@ -95,6 +96,8 @@ class ExpiredCalls(NamedTuple):
     ordinary: list[str]
     # These are meant to run again, but may hide a failed workflow or keyed call that isn't.
     compensated: list[str]
+    # These have failed, and can't be retried first, so the rerun would get their old failure.
+    stranded: list[str]
 
 
 class _Visit(NamedTuple):
@@ -117,6 +120,8 @@ class _Findings(NamedTuple):
     unawaited: list[str]
     # The calls whose callees are gone or archived, or have lost their journals.
     absent: list[tuple[OutgoingCall, LatestRun]]
+    # The calls whose callees have failed.
+    failed: list[tuple[OutgoingCall, LatestRun]]
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -143,7 +148,7 @@ async def check_undone_calls(
         Unprocessable: It would.
         PerdureError: A descendant's partition can't be read.
     """
-    undone, partly_redone, at_risk, unawaited, _ = await _find_undone(context, target, cut)
+    undone, partly_redone, at_risk, unawaited, *_ = await _find_undone(context, target, cut)
     if undone:
         calls = "a call" if len(undone) == 1 else f"{len(undone)} calls"
         ids = " ".join(undone[:_IDS_SHOWN_MAX])
@@ -176,17 +181,31 @@ async def check_undone_calls(
 
 
 async def find_expired_calls(
-    context: Context, target: InvocationId, row: Invocation, cut: int
+    context: Context,
+    target: InvocationId,
+    row: Invocation,
+    cut: int,
+    *,
+    retries_children: bool = False,
 ) -> ExpiredCalls:
     """Returns the expired calls, at any depth, that a rerun that retains ``cut`` entries repeats.
+
+    Pass ``retries_children`` if the failed workflows and keyed calls to which the rerun attaches
+    are meant to start over too. If one of them can't, the rerun would get its old failure.
 
     Raises:
         PerdureError: A descendant's partition can't be read.
     """
-    found = ExpiredCalls([], [], [])
+    found = ExpiredCalls([], [], [], [])
     if not evidence.may_have_expired(context, target, row):
         return found
-    for call, run in (await _find_undone(context, target, cut)).absent:
+    findings = await _find_undone(context, target, cut, retries_children)
+    found.stranded.extend(
+        call.target
+        for call, run in findings.failed
+        if evidence.has_stranded_child(context, target, row, run.first_created_at_ms)
+    )
+    for call, run in findings.absent:
         is_missing, service = run.kind == "missing", call.target.partition("/")[0]
         runs_once = evidence.runs_only_once(context, call.target, has_key=call.has_idempotency_key)
         # Compensated work is meant to run again, but no saga undoes the first steps of a failure.
@@ -202,13 +221,16 @@ async def find_expired_calls(
     return found
 
 
-async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Findings:
+async def _find_undone(
+    context: Context, target: InvocationId, cut: int, retries_children: bool = False
+) -> _Findings:
     """Returns the attached callees that have been compensated, and those that may yet be."""
     store = context.gateway.store(partition_key_of(target))
     # Until the upgrade is complete, other nodes may lack the route.
     asks_others = store.apply_version >= RERUNS_AWAIT_CLEANUP
     calls = _calls_of(store, target, cut)
-    pending, found = [_Visit(call, is_direct=True) for call in calls], _Findings([], [], [], [], [])
+    pending = [_Visit(call, is_direct=True) for call in calls]
+    found = _Findings([], [], [], [], [], [])
     row = store.invocations.get(target)
     if isinstance(row, Completed) and row.rerun_as is not None:  # It may have undone them again.
         latest, discarded = _read_local(store, target), {each.callee for each in calls}
@@ -238,7 +260,9 @@ async def _find_undone(context: Context, target: InvocationId, cut: int) -> _Fin
                 found.absent.append((call, replace(run, has_expired=True)))
             elif call.target and (run.kind == "missing" or run.has_expired or hides_calls):
                 found.absent.append((call, run))
-            if attaches:
+            if attaches and run.has_failed and call.has_succeeded is not None:
+                found.failed.append((call, run))
+            if attaches and not (retries_children and run.has_failed):
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
                     found.at_risk.append(call.callee)
                 if call.undone_at_ms and run.keeps_earlier_work:
@@ -350,7 +374,7 @@ def _calls_of(store: PartitionStore, id: InvocationId, cut: int) -> tuple[Outgoi
             else call.result is not None and not call.result.HasField("failure"),
             journal[call.index].appended_at_ms,
         )
-        for call in calls_in(journal)
+        for call in calls_in([*journal, *late_results.read(store, id, journal)])
         if call.index >= cut
         and (call.result is None or call.result.failure.message != ALREADY_INVOKED.message)
     )

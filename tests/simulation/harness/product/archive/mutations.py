@@ -105,7 +105,7 @@ MUTATIONS = [
         tenant.ONCE,
         "an archived failure that made calls isn't started over",
         patch.object(
-            retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], []))
+            retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
         ),
         _daily("parent", _FAIL, s.Retry(from_failure=False)),
     ),

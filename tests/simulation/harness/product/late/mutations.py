@@ -67,7 +67,7 @@ def _deciding(name: str, value: bool) -> Patch:
 
 _NO_MARKS = patch.object(failed_callers, "_remember", lambda *_: None)
 _NO_EXPIRED_CALLS = patch.object(
-    retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], []))
+    retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
 )
 _NO_REFUSAL = patch.object(starting, "_check_expired", AsyncMock(return_value=[]))
 _REFUNDED_SEND = Saga(2, (_FAILING_SEND, _FAIL))
@@ -170,6 +170,19 @@ MUTATIONS = [
         ),
     ),
     Mutation(
+        EFFECTS,
+        "a failed child outlives the run that started it",
+        _deciding("has_stranded_child", False),
+        _tell(
+            Try(2, (Call(3, (_FAIL,), "workflow"),), (Book(4),)),
+            Book(5, _BROKEN),
+            retention=Retention(service=1),
+            earlier=(EarlierRetry(20),),
+            hours=10,
+            way="start over",
+        ),
+    ),
+    Mutation(
         EFFECTS, "a rerun's child has expired", _NO_REFUSAL, _tell(_CHILD, _FAIL, way="rerun")
     ),
     Mutation(
@@ -256,6 +269,28 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
         retention=Retention(service=30, workflow=30, service_journal=30, workflow_journal=3),
         earlier=(EarlierRetry(49),),
         way="start over",
+    ),
+    "a failed child can't start over, because its own call has expired": _tell(
+        Try(2, (Call(3, (Call(4), _FAIL), "workflow"),), (Book(5),)),
+        Book(6, _BROKEN),
+        retention=Retention(workflow=30),
+        way="start over",
+    ),
+    "a call in a compensated saga has succeeded after its caller failed": _tell(
+        Saga(2, (Book(3), Call(4, (Gather(5, (_FAIL, Call(6, (Book(7),)))),)))), target="workflow"
+    ),
+    "a child isn't continued without the caller whose block would restart": _tell(
+        Saga(2, (Book(3), Call(4, (Call(5), Call(6, (_FAIL,), "workflow"))))),
+        retention=Retention(workflow=30),
+    ),
+    "a skipped caller is still compensating when its send is checked": _tell(
+        Saga(
+            2,
+            (
+                Call(3, (Call(4, (_FAIL,), sharing="idempotency"), Book(5)), mode="send"),
+                Book(6, _BROKEN, _BROKEN),
+            ),
+        )
     ),
     "a child's failed compensation outlives its journal": _tell(
         Call(2, (_INCOMPLETE_SAGA,), "workflow"),
