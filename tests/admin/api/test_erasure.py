@@ -54,15 +54,17 @@ def test_objects_in_one_erasure_share_the_reads_of_all_invocations(
         assert (report["invocations"], report["failures"]) == (len(keys), [])
         return read_ids.count(ids["other"])
 
-    def record_link(search, id, row):
-        read_ids.append(format_invocation_id(id))
-        return link(search, id, row)
+    def record_page(search, table):
+        rows = read_page(search, table)
+        if table is search.store.invocations:
+            read_ids.extend(format_invocation_id(id) for id, _ in rows)
+        return rows
 
     ids = {key: node.send(f"/Keyed/{key}/put/send", STREET) for key in (*"abcde", "other")}
     for id in ids.values():
         node.wait_status(id, "completed")
-    read_ids, link = list[str](), searches._link
-    monkeypatch.setattr(searches, "_link", record_link)
+    read_ids, read_page = list[str](), searches._read_page
+    monkeypatch.setattr(searches, "_read_page", record_page)
     assert count_reads([*"abcde"], dry_run=True) == 1
     assert count_reads(["a"]) == count_reads([*"bcde"]) == 2
 
