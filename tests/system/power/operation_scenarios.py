@@ -52,7 +52,7 @@ async def upgrade(run: PowerRun, cuts: int) -> None:
 async def restore(run: PowerRun, cuts: int) -> None:
     """Cuts during a restore, or the restored node's first start, which takes over the backup."""
     node = run.create_node()
-    await _create_history(run, node)
+    await _create_history(run, node, has_increments=True)
     shutil.rmtree(node.data)
     command = ("snapshots", "restore", *node.local_flags)
     is_restored = False
@@ -123,15 +123,24 @@ async def _sweep(
         await attempt(flush)
 
 
-async def _create_history(run: PowerRun, node: Node) -> None:
-    """Leaves the node stopped, with some data and a complete backup."""
+async def _create_history(run: PowerRun, node: Node, *, has_increments: bool = False) -> None:
+    """Leaves the node stopped, with some data and a complete backup.
+
+    With ``has_increments``, some of the data follows the last set, so a restore has to replay it.
+    """
     node.enable_backup()
     await run.start(node)
+    await _add_data(run, node)
+    await create_cluster_snapshots(node.admin_port)
+    if has_increments:
+        await _add_data(run, node)
+    assert node.terminate() == 0, node.log_tail()
+
+
+async def _add_data(run: PowerRun, node: Node) -> None:
     run.clients.start([node], Load())
     await run.clients.wait_acknowledged(30)
     await run.clients.check(node)
-    await create_cluster_snapshots(node.admin_port)
-    assert node.terminate() == 0, node.log_tail()
 
 
 async def _check_history(run: PowerRun, node: Node) -> None:

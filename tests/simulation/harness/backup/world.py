@@ -63,7 +63,7 @@ class World:
             patch.multiple(
                 backup_queue, INCREMENT_BYTES=size, INCREMENTS_WAITING_BYTES_MAX=waiting
             ),
-            patch.object(log_replay, "MEMTABLE_FLUSH_BYTES", dice.choice((20_000, 1 << 23))),
+            patch.object(log_replay, "REPLAY_FLUSH_BYTES", dice.choice((20_000, 1 << 23))),
             patch.object(log_tail, "start_thread", lambda _, job: job()),
             patch.object(entropy, "os", SimpleNamespace(urandom=dice.randbytes)),
             patch.object(entropy.SystemEntropy, "_pool", iter([])),
