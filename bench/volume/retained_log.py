@@ -29,35 +29,49 @@ _IDENTITY = WalIdentity(fingerprint=bytes(16), storage_uuid=bytes(16))
 def measure_retained_log(run: Run) -> Iterator[Row]:
     count = run.size(_RECORDS, _RECORDS // 100)
     with mount_volume(run.work) as volume:
-        _write_log(volume.path, count)
+        frames = write_log(volume.path, count)
         for file in (volume.path / FOLDER).iterdir():
             evict(file)
         volume.limit(CLOUD)
         before, started, cpu_s = volume.read_traffic(), time.monotonic(), time.process_time()
-        recovered = _open_log(volume.path)
+        recovered = open_log(volume.path)
         seconds, cpu_s = time.monotonic() - started, time.process_time() - cpu_s
         recovered.wal.close()
         bytes_read = volume.read_traffic().bytes_read - before.bytes_read
-    if recovered.frames != count:
-        raise BenchFailed(f"the log has {recovered.frames} frames instead of {count}")
+    if recovered.frames != frames:
+        raise BenchFailed(f"the log has {recovered.frames} frames instead of {frames}")
     yield Row("Read from a retained log at startup, GB", [bytes_read / 1e9])
     yield Row("Time to read it, s", [seconds])
     yield Row("CPU time to read it, s", [cpu_s])
 
 
-def _write_log(folder: Path, count: int) -> None:
-    """Writes one record per group, as a node does when few calls overlap."""
-    wal = _open_log(folder).wal
+def write_log(folder: Path, count: int) -> int:
+    """Writes one record per group, as a node does when few calls overlap.
+
+    Returns the number of frames, which includes a checkpoint for each file. Without checkpoints,
+    opening the log would read it twice, because it first searches backwards for the latest one.
+    """
+    replicas, checkpoints = _make_replicas(), 0
+    wal = open_log(folder).wal
     for number in range(count):
         offset, partition = divmod(number, _PARTITIONS)
         record = encode_own_record(offset + 1, 1, 1, 0, 0, 0, _PAYLOAD)
-        wal.append([Frame(FrameType.STORE, partition, 0, 1, 1, offset, 1, offset, (record,))])
+        group = [Frame(FrameType.STORE, partition, 0, 1, 1, offset, 1, offset, (record,))]
+        if wal.wants_checkpoint:
+            group.append(replicas.checkpoint())
+            checkpoints += 1
+        wal.append(group)
     wal.sync()
     wal.close()
+    return count + checkpoints
 
 
-def _open_log(folder: Path) -> Recovered:
+def open_log(folder: Path) -> Recovered:
     """Opens the log in the same way as a cluster node."""
-    visit = restore_replicas(ReplicaCore(Member(1, _IDENTITY.storage_uuid)))
+    visit = restore_replicas(_make_replicas())
     sizes = WalSizes(free_min=0)  # The log nearly fills the volume.
     return open_wal(OsDisk(folder), _IDENTITY, SystemEntropy(), visit, lambda *_: False, sizes)
+
+
+def _make_replicas() -> ReplicaCore:
+    return ReplicaCore(Member(1, _IDENTITY.storage_uuid))

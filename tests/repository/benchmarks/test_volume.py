@@ -7,7 +7,10 @@ from bench.results import Results
 from bench.sizes import QUICK
 from bench.volume.device import check_available
 from bench.volume.model import CLOUD, UNLIMITED, Throttle
+from bench.volume.retained_log import open_log, write_log
 from bench.volume.rows import Row, Target
+
+from perdure.storage.wal_recovery import _LogScan
 
 
 def test_latencies_of_concurrent_requests_overlap():
@@ -45,6 +48,22 @@ def test_an_unlimited_volume_responds_immediately():
 def test_targets_apply_to_the_interval_of_the_rounds(target, cells):
     row = Row("latency", [10, 20, 90], "Restate", [20, 80, 30], target)
     assert row.format_cells()[4:] == ["0.5 (0.25 to 3)", *cells]
+
+
+def test_the_last_file_of_a_retained_log_has_a_checkpoint(tmp_path, monkeypatch):
+    frames = write_log(tmp_path, 20_000)
+    found, find = [], _LogScan.find_checkpoint
+
+    def note(scan, seqs):
+        found.append((find(scan, seqs), seqs[-1]))
+        return found[-1][0]
+
+    monkeypatch.setattr(_LogScan, "find_checkpoint", note)
+    recovered = open_log(tmp_path)
+    recovered.wal.close()
+    ((checkpoint_seq, last_seq),) = found
+    assert checkpoint_seq == last_seq > 1
+    assert recovered.frames == frames
 
 
 def test_a_machine_without_namespaces_is_told_why_it_is_skipped(monkeypatch, tmp_path):
