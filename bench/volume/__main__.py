@@ -20,7 +20,16 @@ from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
 from bench.rounds import say
 from bench.systems.restate_sdk import Perdure, Reference, reference_version
-from bench.volume import calls, device, full_node, log_files, operations, payloads, retained_log
+from bench.volume import (
+    calls,
+    device,
+    full_node,
+    log_files,
+    operations,
+    payloads,
+    restores,
+    retained_log,
+)
 from bench.volume.rows import Row, format_table
 from bench.volume.run import FullNode, Run
 
@@ -34,11 +43,15 @@ PARTS: dict[str, Callable[[Run], Iterator[Row]]] = {
     "full-node": full_node.measure_full_node,
     "empty-node": full_node.measure_empty_node,
     "retained-log": retained_log.measure_retained_log,
+    "restore": restores.measure_restore,
 }
 _FULL_NODE_PARTS = {"ageing", "full-node", "empty-node"}
-_ON_REQUEST = {"operations", "retained-log", *_FULL_NODE_PARTS}
+_ON_REQUEST = {"operations", "retained-log", "restore", *_FULL_NODE_PARTS}
 _BASELINE = "b65174ce9"  # release 0.10.0, against which the targets are set
-_FULL_NODE_BASELINE = "b3558707"  # release 0.11.0
+_LATER_BASELINES = {
+    **dict.fromkeys(_FULL_NODE_PARTS, "b3558707"),  # release 0.11.0
+    "restore": "3bfad33ca",  # release 0.12.0
+}
 _VOLUMES_MAX = 4
 
 
@@ -67,11 +80,11 @@ def _parse() -> argparse.Namespace:
         "parts",
         nargs="*",
         metavar="PART",
-        help=f"of {', '.join(PARTS)} (default: all but the last five)",
+        help=f"of {', '.join(PARTS)} (default: all but the last six)",
     )
     parser.add_argument("--quick", action="store_true", help="one short round, as a smoke test")
     parser.add_argument(
-        "--commit", help="the commit to compare with (default: release 0.10.0 or 0.11.0)"
+        "--commit", help="the commit to compare with (default: a release that depends on the part)"
     )
     parser.add_argument(
         "--stored",
@@ -79,7 +92,7 @@ def _parse() -> argparse.Namespace:
         help=f"the full node's invocations (default: {full_node.STORED}, or a 25th with --quick)",
     )
     parser.add_argument(
-        "--keep", type=Path, metavar="FOLDER", help="keep the full node's aged tables for reuse"
+        "--keep", type=Path, metavar="FOLDER", help="keep aged tables and backups for reuse"
     )
     options = parser.parse_args()
     options.parts = options.parts or [name for name in PARTS if name not in _ON_REQUEST]
@@ -95,8 +108,7 @@ def _measure(options: argparse.Namespace, work: Path) -> int:
         node = FullNode(options.stored, (options.keep or work).resolve())
         runs: dict[str, Run] = {}
         for name in options.parts:
-            baseline = _FULL_NODE_BASELINE if name in _FULL_NODE_PARTS else _BASELINE
-            commit = options.commit or baseline
+            commit = options.commit or _LATER_BASELINES.get(name, _BASELINE)
             run = runs.setdefault(commit, Run(work, generator, commit, options.quick, node))
             started = time.monotonic()
             try:
