@@ -123,6 +123,11 @@ class SealedStore:
             raise SnapshotDamaged(f"{name} was changed: it failed the integrity check") from error
 
 
+def unsealed(store: ObjectStore) -> ObjectStore:
+    """Returns a view of a store that neither encrypts nor decrypts."""
+    return store.inner if isinstance(store, SealedStore) else store
+
+
 def read_sealing_keys(path: Path) -> list[bytes]:
     """Reads the encryption keys from the file that ``snapshots.key-file`` names.
 

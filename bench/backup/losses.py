@@ -16,6 +16,7 @@ from bench.rounds import say
 
 _CLIENTS = 16
 _TARGET_SECONDS = 2
+_RESTART_SECONDS = 5
 ROW_BYTES = 8_000
 
 
@@ -66,11 +67,17 @@ def measure_start(run: Run) -> Iterator[Row]:
         node.shut_down()
         size = f"{disk_mb(node.folder / 'data', '*.mdb'):,.0f} MB of tables"
         node.environment = destination
-        for name in ("the first start with a destination", "a restart"):
+        node.start()
+        measured = f"{node.wait_backed_up():.1f} s ({size}, in rows of {ROW_BYTES:,} bytes)"
+        yield Row("Unprotected after the first start with a destination", measured)
+        for name, stop in (("a clean stop", node.shut_down), ("a crash", node.kill)):
+            node.load(1, _CLIENTS)
+            stop()
             node.start()
-            measured = f"{node.wait_backed_up():.1f} s ({size}, in rows of {ROW_BYTES:,} bytes)"
-            yield Row(f"Unprotected after {name}", measured)
-            node.shut_down()
+            seconds = node.wait_backed_up()
+            verdict = Verdict.of(seconds <= _RESTART_SECONDS)
+            what, target = f"Unprotected after {name} and a restart", f"≤ {_RESTART_SECONDS} s"
+            yield Row(what, f"{seconds:.1f} s", target, verdict)
 
 
 def interrupt_and_restore(

@@ -1,12 +1,13 @@
 """Replays the write-ahead log at startup, to restore the replicas and find unapplied records."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import SegmentKey
-from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.core.errors import LogDamaged
 from perdure.core.invariant import invariant
+from perdure.core.limits import MIB
 from perdure.storage.wal import Wal
 from perdure.storage.wal_format import FrameHeader, FrameType, Record, decode_record
 from perdure.storage.wal_recovery import FrameVisitor
@@ -111,6 +112,31 @@ class ReplayIndex:
                     yield record
             if expected < segment.tail_lsn:
                 _check_next(partition, expected, segment.tail_lsn)
+
+
+def read_applied(
+    wal: Wal, partition: int, segments: Sequence[SegmentMeta], after: int, up_to: int
+) -> Iterator[Record]:
+    """Yields a standalone server's records after one LSN and up to another, without gaps.
+
+    Raises:
+        LogDamaged: A record is missing. Nothing retains the files of applied records.
+    """
+    lsn, tails = after + 1, [*(each.base_lsn for each in segments[1:]), up_to + 1]
+    for segment, tail in zip(segments, tails, strict=True):
+        key, base_lsn, end = (partition, segment.index), segment.base_lsn, min(tail, up_to + 1)
+        while base_lsn <= lsn < end:
+            found = wal.read_records(key, lsn - base_lsn, end - base_lsn, MIB)
+            if not found.records:
+                break
+            for encoded in found.records:
+                record, _ = decode_record(encoded, 0)
+                if (record.lsn, record.epoch) != (lsn, segment.epoch):
+                    raise LogDamaged(f"record {lsn} of partition {partition} has been replaced")
+                lsn += 1
+                yield record
+    if lsn <= up_to:
+        raise LogDamaged(f"record {lsn} of partition {partition} has been deleted")
 
 
 def _check_next(partition: int, expected: int, actual: int) -> None:

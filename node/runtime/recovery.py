@@ -12,11 +12,11 @@ import msgspec
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.partition_register import decode_meta, partition_key
-from perdure.cluster.log.replay import IsDead, ReplayIndex, dead_once_applied
+from perdure.cluster.log.replay import IsDead, ReplayIndex, dead_once_applied, read_applied
 from perdure.cluster.log.takeover import Plan, Takeover, take_over
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.cluster.protocol.log_replica import ReplicaCore
-from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.executor import Executor
@@ -76,6 +76,8 @@ class Recovery:
         self.wal: Wal | None = None
         self._writer: WalWriter | None = None
         self._index: ReplayIndex
+        # Unlike ``chains``, these include the segments that this start has dropped.
+        self._segments: dict[int, list[SegmentMeta]] = {}
 
     async def open(self) -> None:
         """Opens and validates the tables and the log.
@@ -124,6 +126,8 @@ class Recovery:
         taking = (self._take_over(partition, server) for partition in self.partitions)
         self.takeovers = await asyncio.gather(*taking)
         for partition, takeover in zip(self.partitions, self.takeovers, strict=True):
+            segments = (*self.chains[partition].chain, *takeover.meta.chain)
+            self._segments[partition] = [*{each.index: each for each in segments}.values()]
             self.chains[partition] = takeover.meta
         self.is_dead = dead_once_applied(self.chains, self.durable_lsns)
         return writer, server
@@ -140,6 +144,15 @@ class Recovery:
         assert self.wal is not None
         after = self.durable_lsns[partition]
         return self._index.records(self.wal, partition, self.chains[partition], after)
+
+    def applied(self, partition: int, after: int, up_to: int) -> Iterator[Record]:
+        """Yields the applied records between two LSNs. This is thread-safe.
+
+        Raises:
+            LogDamaged: A record is missing, usually because its file has been recycled.
+        """
+        assert self.wal is not None
+        return read_applied(self.wal, partition, self._segments[partition], after, up_to)
 
     def close(self) -> None:
         """Closes the log and the tables without flushing. Unflushed changes stay in the log."""

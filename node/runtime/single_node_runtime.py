@@ -36,6 +36,7 @@ class SingleNodeRuntime(Runtime):
     def __init__(self, identity: Identity, ports: RuntimePorts, options: RuntimeOptions) -> None:
         super().__init__(identity, ports, options)
         self._recovery = Recovery(identity, ports, options.apply_version)
+        self.read_applied = self._recovery.applied
         self.disk_space = DiskSpace(ports, self.partitions)
         placement = CallPlacement(identity.partition_count, lambda _: True, options.slots)
         gateway = self.gateway = LocalGateway(self.partitions, placement.choose_partition_key)

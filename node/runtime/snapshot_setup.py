@@ -56,6 +56,7 @@ from perdure.node.snapshots.continuous.continuous_backup import (
     ContinuousBackup,
     ContinuousBackupPorts,
 )
+from perdure.node.snapshots.continuous.resumption import Resumption, ResumptionPorts
 from perdure.node.snapshots.destination.generations import Generation, OwnGeneration, open_folder
 from perdure.node.snapshots.destination.ownership import Ownership
 from perdure.node.snapshots.destination.run_history import Run, read_history, write_history
@@ -301,6 +302,7 @@ class NodeSnapshots:
         self._backup: ContinuousBackup | None = None
         self._cluster_backup: ClusterBackup | None = None
         self._run: Run | None = None
+        self._ownership: Ownership | None = None
         self._backed_up: Sequence[LocalPartition] = ()
         self._backed_up_registers: FileMetadata | None = None
         self._stop_deadline = 0.0
@@ -312,8 +314,8 @@ class NodeSnapshots:
             self._store = OwnGeneration(destination, _owner_of(context.identity))
             self._writer = self._make_writer(self._store, destination.key_id)
         url = (config.snapshots.destination or "").rstrip("/")
-        key_id = destination.key_id if destination is not None else ""
-        self._settings = BackupSettings(crc32(url.encode()), crc32(key_id.encode()))
+        self._key_id = destination.key_id if destination is not None else ""
+        self._settings = BackupSettings(crc32(url.encode()), crc32(self._key_id.encode()))
 
     @property
     def restored_lsns(self) -> tuple[int, ...]:
@@ -361,9 +363,10 @@ class NodeSnapshots:
             return
         fingerprint = context.identity.fingerprint.hex()
         has_chains = config.log_interval_ms is not None
-        self._store.guard = Ownership(
+        self._ownership = Ownership(
             context.disk, history, config.destination, fingerprint, has_chains=has_chains
-        ).check
+        )
+        self._store.guard = self._ownership.check
         if not self._config.read_only:
             await self._check_not_replaced(self._run)
 
@@ -410,6 +413,7 @@ class NodeSnapshots:
             coordinator=coordinator,
             cluster_backup=self._cluster_backup,
             backup=self._backup,
+            resumption=self._make_resumption(runtime, self._writer),
         )
         config = self._config.snapshots
         self.scheduler = SnapshotScheduler(ports, snapshot_policy(config), config.destination or "")
@@ -536,6 +540,19 @@ class NodeSnapshots:
             run=self._run,
         )
         return ContinuousBackup(ports, context.identity.fingerprint.hex(), interval_ms)
+
+    def _make_resumption(self, runtime: Runtime, writer: SnapshotWriter) -> Resumption | None:
+        if self._ownership is None or not isinstance(runtime, SingleNodeRuntime):
+            return None
+        ports = ResumptionPorts(
+            repository=writer.ports.repository,
+            ownership=self._ownership,
+            # A split needs a set that no change follows, so a read-only node takes one.
+            backup=None if self._config.read_only else self._backup,
+            read_log=runtime.read_applied,
+            key_id=self._key_id,
+        )
+        return Resumption(ports)
 
     def _make_cluster_backup(
         self, cluster: "ClusterRuntime", coordinator: "ClusterSnapshots", registers: Registers

@@ -30,7 +30,7 @@ class IncrementPruner:
         self._repository = ports.writer.ports.repository
         self._retained = retained
         self._cursor = PruningCursor(ports.clock)
-        self._last_saved: str | None = None  # the name of the last set that this process saved
+        self._last_saved: str | None = None  # the name of the last set that this node saved
 
     def on_set_saved(self, document: SnapshotSet) -> None:
         self._last_saved, self.is_due = document.name, True
@@ -44,7 +44,7 @@ class IncrementPruner:
         """Deletes the increments that follow no recent set.
 
         A stale listing may hide the newest set, whose increments would then seem unused. Nothing is
-        therefore deleted unless this process has saved the newest set itself.
+        therefore deleted unless this node is known to have saved the newest set last.
         """
         self.is_due = False
         after = self._cursor.after

@@ -294,6 +294,8 @@ class SnapshotScheduler:
         is_ready = not is_new_cluster or self._timing.have_partitions_settled()
         if is_ready and self._needs_chain:
             return "chain"
+        if self._timing.is_start_set_due():
+            return "start"
         return "due" if await self._timing.is_set_due() else None
 
     async def _create_anywhere(self) -> SnapshotSet:
@@ -358,12 +360,13 @@ class SnapshotScheduler:
 
         This claims the destination, reloads its snapshot sets, tests its conditional writes,
         re-encrypts documents and deletes unneeded objects. The work is done on the first call, and
-        then only once a day or after a failure.
+        then only once a day or after a failure. A single node also resumes its chain here.
         """
         await self._follow_recovery()
         if self._tested_at is None or self._ports.age_ms(self._tested_at) >= OBJECT_STORE_TEST_MS:
             await self._check_destination()
             self._is_collection_due = True
+        await self._resume_chain()
         # A chain's first set is more urgent, unless it may be failing for lack of space.
         if self._is_collection_due and (self._last_failure or not self._needs_chain):
             self._is_collection_due = False
@@ -371,6 +374,14 @@ class SnapshotScheduler:
             for processor in self._ports.processors():
                 await self._repository.collect(processor.partition, pinned_by(self.sets))
             await self._repository.delete_expired_generations()
+
+    async def _resume_chain(self) -> None:
+        resumption, newest, is_sound = self._ports.resumption, self._retained.newest, self._is_sound
+        if resumption and await resumption.resume_once(
+            newest, self._health, is_sound=bool(is_sound)
+        ):
+            assert newest is not None
+            self._pruner.on_set_saved(newest)  # Its author may have been killed before pruning.
 
     async def _check_destination(self) -> None:
         repository, now = self._repository, self._ports.clock.monotonic()

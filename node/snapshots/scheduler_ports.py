@@ -9,6 +9,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.continuous.continuous_backup import ContinuousBackup
+from perdure.node.snapshots.continuous.resumption import Resumption
 from perdure.node.snapshots.formats.saved_registers import ReadRegisters
 from perdure.node.snapshots.sets.writer import SnapshotWriter
 
@@ -36,6 +37,8 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     cluster_backup: "ClusterBackup | None" = None
     # None in a cluster, or if continuous backup is turned off.
     backup: ContinuousBackup | None = None
+    # None in a cluster.
+    resumption: Resumption | None = None
 
     def age_ms(self, since: float) -> int:
         """Returns the milliseconds that have passed since a monotonic time."""

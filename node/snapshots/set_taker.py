@@ -76,7 +76,7 @@ class SetTaker:
         newest_ms = max(retained.sets[0].created_ms if retained.sets else 0, self._attempted_ms)
         created_ms = self._attempted_ms = max(ports.clock.now_ms(), newest_ms + 1)
         series = Series()
-        if reason == "chain":
+        if reason in ("chain", "start"):
             series = series_of(self._policy, retained.recent, self._repository.retain, created_ms)
         if ports.coordinator is None:
             members, (registry, registers), cut = await self._take_local(series)
@@ -103,6 +103,8 @@ class SetTaker:
             retain=self._repository.retain,
         )
         await self._health.check_members(document)  # A broken set must not displace an intact one.
+        if ports.resumption is not None:
+            await ports.resumption.record_set(document, cut)
         await self._finish(document)
         await self._health.check_saved(document, cut)
         if self._backup is not None and cut is not None:

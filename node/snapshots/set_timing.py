@@ -83,6 +83,17 @@ class SetTiming:
             is_behind = any(map(self._is_due, processors)) or self._is_set_incomplete()
         return is_behind or self._is_first_set_due() or await self._are_registers_due()
 
+    def is_start_set_due(self) -> bool:
+        """Returns True if a node that has resumed its chain still needs a set of its own.
+
+        A backup shouldn't depend on another release's set, and without an interval, only a start
+        may ever shorten the tail.
+        """
+        newest, resumption = self._retained.newest, self._ports.resumption
+        if newest is None or resumption is None or resumption.resumed_set != newest.name:
+            return False
+        return newest.software != self._repository.owner.software or not self._policy.interval_ms
+
     def have_partitions_settled(self) -> bool:
         if (coordinator := self._ports.coordinator) is not None:
             started = sum(lsn > 0 for lsn in coordinator.applied().values())

@@ -17,10 +17,12 @@ from tests.simulation.harness.seeds import batches, chosen, one_by_one, repeatab
 
 from perdure.admin.api.cluster.snapshots import get_snapshots
 from perdure.cli.operations.snapshots import _find_requested
-from perdure.core.errors import SnapshotsUnavailable
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotsUnavailable
 from perdure.engine.commands.apply_version import CLUSTER_BACKUP
 from perdure.node.snapshots.continuous import log_ranges, marks
+from perdure.node.snapshots.restore.restore_loss import describe_gaps, open_tail
 from perdure.node.snapshots.sets.cluster_barrier import SnapshotBarrier
+from perdure.node.snapshots.sets.repository import SnapshotRepository
 
 pytestmark = pytest.mark.slow
 INCOMPLETE = "snapshots.backup.incomplete"
@@ -231,6 +233,27 @@ def test_new_controller_of_a_slow_cluster_begins_a_chain():
     play(body)
 
 
+def test_restore_warns_of_a_new_controller_that_has_saved_nothing():
+    async def body(world):
+        def find_gaps():
+            backup = world.restores.read()[0]
+            return describe_gaps(backup, open_tail(backup))
+
+        await world.begin()
+        first = world.chain()
+        assert not find_gaps()
+        unavailable = ObjectStoreUnavailable("the set is too large")
+        with patch.object(SnapshotRepository, "save_set", side_effect=unavailable):
+            await world.lives()[0].machine.end("kill")
+            await world.write()
+            await world.eventually(find_gaps)
+            assert not open_tail(world.restores.read()[0]).has_later_chain
+        await world.eventually(lambda: world.chain() != first)
+        assert not find_gaps()
+
+    play(body)
+
+
 def test_requested_set_pauses_for_longer_only_while_the_cluster_is_slow():
     async def body(world):
         await world.begin_balanced()
@@ -291,6 +314,7 @@ def test_void_mark_is_not_reported_as_the_failure_of_a_set():
             await world.write()
             await world.eventually(lambda: scheduler.statistics().backup.failure)
             document = await world.run_inside(life, scheduler.create())
+            await world.eventually(lambda: not scheduler.statistics().is_taking)
             status = msgspec.to_builtins(await get_snapshots(context, None))
         assert "too slow" in status["last_failure"]
         earlier = {each.name for each in scheduler.sets if each != document}

@@ -41,6 +41,9 @@ class Chain(msgspec.Struct):
     # The size of all its closed increments, and of those that precede its newest saved set.
     size: int = 0
     size_at_set: int = 0
+    # If an earlier run began the chain: the name of this run, and its first increment's number.
+    writer: str = ""
+    resumed_at: int | None = None
 
     @property
     def next_position(self) -> ChainPosition:
@@ -74,7 +77,7 @@ class BackupQueue:
     """
 
     def __init__(self, fingerprint: str, registers: SavedRegisters, now: float) -> None:
-        # None until a set begins a chain. That set includes all earlier records, so none is queued.
+        # None until a chain is begun or resumed. Its set or the log has the earlier records.
         self.chain: Chain | None = None
         self.closed: deque[Queued] = deque()
         # What a restore would recover. Nothing is assumed about the backups of earlier processes.
@@ -136,17 +139,21 @@ class BackupQueue:
             self._newest = Moment(self._newest.number + 1, lsns)
         if (chain := self.chain) is not None and (is_changed or is_final):
             self._closed_ms = max(self._closed_ms, now_ms)
+            registers = self.registers if self._has_new_registers else None
+            size = self._open_bytes + _size_of(registers)
             increment = Increment(
                 fingerprint=self._fingerprint,
                 position=chain.next_position,
                 closed_ms=self._closed_ms,
                 records=tuple(self._records),
-                registers=self.registers if self._has_new_registers else None,
+                registers=registers,
                 is_final=is_final,
                 register_changes=self.register_changes,
                 lsns=tuple(lsn for _, lsn in sorted(lsns.items())),
+                writer=chain.writer,
+                is_catching_up=chain.next_number == chain.resumed_at,
+                chain_size=chain.size + size,
             )
-            size = self._open_bytes + _size_of(increment.registers)
             self.closed.append(Queued(chain, increment, self._newest, size))
             self._closed_bytes += size
             chain.next_number += 1
@@ -162,6 +169,18 @@ class BackupQueue:
             self.chain = Chain(name, self._newest)
         chain, time_ms = self.chain, max(self._closed_ms, self._checked_ms)
         return Cut(chain, chain.next_position, self._newest, registers, time_ms, chain.size)
+
+    def resume(
+        self, chain: Chain, missing: Sequence[AppliedRecord], closed_ms: int, now: float
+    ) -> None:
+        """Continues an earlier run's chain, which lacks only these records and the registers.
+
+        Close an increment next, because the records lead to a real state only as a whole.
+        """
+        self.chain, self._closed_ms = chain, max(self._closed_ms, closed_ms)
+        self.change_registers(self.registers, now)
+        for record in missing:
+            self.add_record(record, now)
 
     def on_set_saved(self, cut: Cut) -> None:
         cut.chain.has_set, cut.chain.size_at_set = True, cut.chain_size

@@ -25,6 +25,10 @@ INCREMENT_RETRY_INITIAL_MS = 100
 INCREMENT_RETRY_MS_MAX = 5_000
 
 
+class ChainTaken(Exception):
+    """Another process has stored a different increment under the next number."""
+
+
 class ChainWriter(ABC):
     """The part of continuous backup that the snapshot scheduler and the object store see."""
 
@@ -35,6 +39,7 @@ class ChainWriter(ABC):
         self._uploading: ChainPosition | None = None
         self._stored_count = 0
         self._failure: str | None = None
+        self._is_failure_logged = False
         self._increment_closed = asyncio.Event()
 
     @property
@@ -93,7 +98,8 @@ class ChainWriter(ABC):
 
     def _end_chain(self) -> None:
         self._queue.abandon_chain()
-        self._failure = None  # The scheduler reports why it can't take the next set.
+        # The scheduler reports why it can't take the next set.
+        self._failure, self._is_failure_logged = None, False
 
     async def _upload_closed(self, retried: tuple[type[Exception], ...]) -> None:
         """Uploads the closed increments in order, until an error occurs that isn't ``retried``."""
@@ -102,13 +108,16 @@ class ChainWriter(ABC):
             try:
                 await self._upload_oldest()
                 backoff.reset()
-            except SnapshotForeign as error:
+            except (SnapshotForeign, ChainTaken) as error:
                 self._abandon_chain(str(error))
             except Exception as error:  # bulkhead: a failing backup must not stop the partitions
-                if self._failure is None:
+                is_final = not isinstance(error, retried)
+                # A single failure is routine, because boto3 doesn't retry a conditional write.
+                if (is_final or self._failure is not None) and not self._is_failure_logged:
                     log.warning("snapshots.backup.failed", reason=str(error))
+                    self._is_failure_logged = True
                 self._failure = str(error)
-                if not isinstance(error, retried):
+                if is_final:
                     return
                 await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
@@ -121,12 +130,15 @@ class ChainWriter(ABC):
             self._uploading = None
         self._queue.on_stored(queued)
         self._stored_count += 1
-        if self._failure is not None:
-            self._failure = None
+        if self._is_failure_logged:
             log.info("snapshots.backup.recovered")
+        self._failure, self._is_failure_logged = None, False
         if queued.chain.has_set:
             self._on_progress()
 
     def _put(self, increment: Increment) -> None:
-        # Every write to this key has the same content, so it needs no condition.
-        self._store.put(increment_key(increment.position), encode_increment(increment))
+        self._write(increment_key(increment.position), encode_increment(increment))
+
+    @abstractmethod
+    def _write(self, key: str, content: bytes) -> None:
+        """Stores an increment. This blocks, and is repeated with the same content if it fails."""

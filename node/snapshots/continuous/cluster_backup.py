@@ -8,6 +8,7 @@ another set claims the backup (``writer_claim.py``).
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 
 import msgspec
 
@@ -21,7 +22,7 @@ from perdure.cluster.transport.interface import Respond
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import PerdureError, SnapshotsUnavailable
-from perdure.core.executor import Executor
+from perdure.core.executor import Executor, run_in_executor
 from perdure.core.limits import ROUTE_REQUEST_TIMEOUT_MS
 from perdure.core.retry import Backoff
 from perdure.core.structured_logging import logger
@@ -36,6 +37,8 @@ from perdure.node.snapshots.continuous.log_ranges import ChainBroken, read_range
 from perdure.node.snapshots.continuous.mark_pace import MarkPace
 from perdure.node.snapshots.continuous.marks import Marks
 from perdure.node.snapshots.continuous.writer_claim import claim_set, decode_claim
+from perdure.node.snapshots.destination.generations import OwnGeneration
+from perdure.node.snapshots.formats.chain_claim import ChainClaim, read_claim, replace_claim
 from perdure.node.snapshots.formats.increment_format import chain_name
 from perdure.node.snapshots.formats.saved_registers import (
     WRITER_KEY,
@@ -55,7 +58,6 @@ from perdure.node.snapshots.sets.messages import (
     PendingIncrements,
 )
 from perdure.node.snapshots.status import BackupStatistics
-from perdure.storage.object_store import ObjectStore
 
 log = logger("snapshots")
 
@@ -71,7 +73,7 @@ CHAIN_RETRY_MS_MAX = 120_000
 class ClusterBackupPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The dependencies of a cluster's continuous backup."""
 
-    store: ObjectStore
+    store: OwnGeneration
     # Compresses and uploads increments. It isn't shared with sets, which would delay them.
     thread: Executor
     plane: ControlPlane
@@ -114,6 +116,8 @@ class ClusterBackup(ChainWriter):
         self._lock = asyncio.Lock()  # keeps marks and cuts in order
         self._claim_number = 0  # of this node's last chain
         self._marked = Position(0, 0, ())  # where that chain ends
+        self._fingerprint = fingerprint
+        self._named_chain: str | None = None  # in chain.json
         self._mark_failure: str | None = None
         self._is_wanted = False
         self._standby_at = self._began_at = self._restart_at = now
@@ -255,7 +259,26 @@ class ClusterBackup(ChainWriter):
             if is_due:
                 marked_at = self._clock.monotonic()
                 await self._mark_if_changed()
+            await self._name_chain()
             await self._upload_closed(retried=(Exception,))
+
+    async def _name_chain(self) -> None:
+        """Lets a restore see that a chain has begun, even before it has a set or an increment."""
+        chain = self._queue.chain
+        if chain is not None and chain.name != self._named_chain:
+            with suppress(PerdureError):  # This is retried, and the uploads report the failure.
+                await run_in_executor(self._thread, partial(self._write_claim, chain.name))
+                self._named_chain = chain.name
+
+    def _write_claim(self, name: str) -> None:
+        store = self._ports.store.open()
+        if ((stored := read_claim(store)).chain or "") < name:
+            self._ports.store.check_newest()
+            replace_claim(store, stored, ChainClaim(fingerprint=self._fingerprint, chain=name))
+
+    def _write(self, key: str, content: bytes) -> None:
+        # Only this process writes to the chain, so the write needs no condition.
+        self._store.put(key, content)
 
     async def _mark_if_changed(self) -> None:
         async with self._lock:

@@ -8,6 +8,7 @@ queue is dropped, and the scheduler takes a new set instead.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 
 import msgspec
@@ -15,14 +16,15 @@ import msgspec
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import Clock
 from perdure.core.durations import format_duration
-from perdure.core.errors import ObjectStoreUnavailable
-from perdure.core.executor import Executor
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotDamaged
+from perdure.core.executor import Executor, run_in_executor
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import CONTINUOUS_BACKUP
 from perdure.engine.state_machine import Origin
 from perdure.node.partition.processor import Processor
-from perdure.node.snapshots.continuous.backup_queue import BackupQueue, Cut
-from perdure.node.snapshots.continuous.chain_writer import ChainWriter
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue, Chain, Cut
+from perdure.node.snapshots.continuous.chain_end import ChainEnd, ReadLog, read_missing
+from perdure.node.snapshots.continuous.chain_writer import ChainTaken, ChainWriter
 from perdure.node.snapshots.destination.run_history import Run
 from perdure.node.snapshots.formats.increment_format import AppliedRecord, chain_name
 from perdure.node.snapshots.formats.saved_registers import (
@@ -31,7 +33,7 @@ from perdure.node.snapshots.formats.saved_registers import (
     registers_to_save,
 )
 from perdure.node.snapshots.status import BackupStatistics
-from perdure.storage.object_store import Contended, ObjectStore
+from perdure.storage.object_store import ABSENT, ConditionFailed, Contended, ObjectStore
 
 log = logger("snapshots")
 
@@ -63,6 +65,7 @@ class ContinuousBackup(ChainWriter):
         queue = BackupQueue(fingerprint, registers, self._registers_checked_at)
         super().__init__(ports.store, ports.thread, queue)
         self._cut_numbers = count()
+        self._meanwhile: list[AppliedRecord] | None = None  # applied while ``resume`` reads the log
         for processor in ports.processors:
             processor.backup = self
 
@@ -103,6 +106,38 @@ class ContinuousBackup(ChainWriter):
         name = chain_name(ports.run.epoch, next(self._cut_numbers), ports.run.id)
         return self._queue.cut(name, registers_to_save(ports.current_registers()))
 
+    async def resume(self, end: ChainEnd, size_at_set: int, read: ReadLog) -> int:
+        """Continues an earlier run's chain from the log, and returns how many records it lacked.
+
+        The caller must have proved that this node's history includes ``end``.
+
+        Raises:
+            NotResumable: The log can't supply the records.
+        """
+        ports, queue, number = self._ports, self._queue, end.position.number
+        applied = [each.store.applied_lsn for each in ports.processors]
+        self._meanwhile = []
+        try:
+            job = partial(read_missing, read, end.lsns, applied)
+            missing = [*await run_in_executor(self._thread, job), *self._meanwhile]
+        finally:
+            self._meanwhile = None
+        chain = Chain(
+            end.position.chain,
+            queue.restorable,
+            has_set=True,
+            next_number=number,
+            stored_count=number,
+            size=max(end.size, size_at_set),
+            size_at_set=size_at_set,
+            writer=chain_name(ports.run.epoch, 0, ports.run.id),
+            resumed_at=number,
+        )
+        queue.register_changes = count_changes(ports.current_registers())
+        queue.resume(chain, missing, end.closed_ms, self._clock.monotonic())
+        self._close_increment()
+        return len(missing)
+
     def on_set_lost(self) -> None:
         self._queue.on_set_lost(self._clock.monotonic())
 
@@ -114,6 +149,8 @@ class ContinuousBackup(ChainWriter):
         """Adds a record that has just been applied. ``raw`` is its encoded command."""
         record = AppliedRecord(partition, lsn, epoch, now_ms, origin, raw)
         self._queue.add_record(record, self._clock.monotonic())
+        if self._meanwhile is not None:
+            self._meanwhile.append(record)
         if self._queue.is_increment_full:
             self._close_increment()
 
@@ -148,6 +185,18 @@ class ContinuousBackup(ChainWriter):
                 advice="keep the data directory. Unless another copy has taken over the backup, "
                 "start the node again to complete it",
             )
+
+    def _write(self, key: str, content: bytes) -> None:
+        # The condition keeps a write that outlives this process from replacing its successor's.
+        try:
+            self._store.put(key, content, ABSENT)
+        except ConditionFailed as error:
+            with suppress(SnapshotDamaged):
+                if (stored := self._store.get(key)) is None:
+                    raise ObjectStoreUnavailable(f"{key} couldn't be written yet") from error
+                if stored.content == content:  # The response to an earlier attempt was lost.
+                    return
+            raise ChainTaken(f"another process has written {key}") from error
 
     def _check_registers(self) -> None:
         registers = registers_to_save(self._ports.current_registers())

@@ -1,24 +1,22 @@
 """Decides whether a single node may write to its generation, which its copies would also use.
 
-```
-chain.json      names the first chain of the run that may write; replaced by compare-and-set
-```
-
-Everything here does blocking I/O. See "Copies of a data directory" in DESIGN.md.
+The run that may write is named in ``chain.json``. Everything here does blocking I/O. See "Copies
+of a data directory" in DESIGN.md.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from threading import Lock
+
+from msgspec.structs import replace
 
 from perdure.core.errors import (
     ObjectStoreRefused,
-    ObjectStoreUnavailable,
     SnapshotDamaged,
     SnapshotForeign,
     SnapshotsUnavailable,
 )
-from perdure.node.snapshots.destination.run_history import RunHistory, write_history
+from perdure.node.snapshots.destination.run_history import LastSet, RunHistory, write_history
+from perdure.node.snapshots.formats.chain_claim import ChainClaim, read_claim, replace_claim
 from perdure.node.snapshots.formats.increment_format import (
     Increment,
     chain_name,
@@ -28,25 +26,19 @@ from perdure.node.snapshots.formats.increment_format import (
 )
 from perdure.node.snapshots.formats.log_tail import list_increments_from
 from perdure.node.snapshots.formats.snapshot_files import list_sets, read_latest
-from perdure.node.snapshots.formats.snapshot_format import ChainPosition, Document, decode, encode
+from perdure.node.snapshots.formats.snapshot_format import ChainPosition
 from perdure.storage.data_directory import RUNS_FILE
 from perdure.storage.disk import Disk
-from perdure.storage.encrypted_store import SealedStore
-from perdure.storage.object_store import ABSENT, ConditionFailed, Contended, Match, ObjectStore
+from perdure.storage.encrypted_store import SealedStore, unsealed
+from perdure.storage.object_store import ObjectStore
 
-CLAIM_KEY = "chain.json"
 # How many of a chain's last increments are compared with the log. The very last may be empty, or
 # hold only the backlog of one partition.
 INCREMENTS_COMPARED = 4
 
 _OTHER_COPY = "another copy of this node's data directory has started backing up to the destination"
 _OLDER_COPY = "the destination holds work that this node lacks, so it runs on an older copy"
-
-
-class ChainClaim(Document, frozen=True, kw_only=True):
-    """The contents of ``chain.json``. It isn't encrypted, because it must outlive every key."""
-
-    chain: str
+_UNRECORDED = f"{RUNS_FILE} can't be written in the data directory: is the disk full?"
 
 
 class Ownership:
@@ -59,8 +51,8 @@ class Ownership:
         self, disk: Disk, history: RunHistory, url: str, fingerprint: str, *, has_chains: bool
     ) -> None:
         self.run = history.runs[-1]
+        self.history = history
         self._disk = disk
-        self._history = history
         self._url = url
         self._fingerprint = fingerprint
         self._chain = chain_name(self.run.epoch, 0, self.run.id) if has_chains else None
@@ -78,12 +70,12 @@ class Ownership:
             SnapshotForeign: The store holds a history that this node doesn't continue.
             SnapshotsUnavailable: The run can't be recorded in the data directory.
         """
-        stored = _plain(store).get(CLAIM_KEY)
-        claimed = _decode_claim(stored.content) if stored is not None else None
-        conflict = self._history.refusals.get(self._url)
+        stored = read_claim(store)
+        claimed = stored.chain
+        conflict = self.history.refusals.get(self._url)
         if conflict is None and self._has_written and claimed == self._accepted:
             return
-        if conflict is None or (stored is None and not any(self._published_lsns(store))):
+        if conflict is None or (stored.etag is None and not any(self._published_lsns(store))):
             conflict = self._find_conflict(store, claimed)
         self._record(conflict)
         if conflict is not None:
@@ -94,29 +86,31 @@ class Ownership:
                 "this node's data instead, give it a new snapshots.destination"
             )
         if not self._is_recorded:
-            raise SnapshotsUnavailable(
-                f"{RUNS_FILE} can't be written in the data directory: is the disk full?"
-            )
+            raise SnapshotsUnavailable(_UNRECORDED)
         if self._chain is not None and claimed != self._chain:
-            claim = encode(ChainClaim(fingerprint=self._fingerprint, chain=self._chain))
-            try:
-                _plain(store).put(CLAIM_KEY, claim, Match(stored.etag) if stored else ABSENT)
-            except (ConditionFailed, Contended) as error:
-                # The rival may be a late write of this node's, so the retry decides afresh.
-                raise ObjectStoreUnavailable(f"{CLAIM_KEY} couldn't be written yet") from error
+            claim = ChainClaim(fingerprint=self._fingerprint, chain=self._chain)
+            replace_claim(store, stored, claim)
         self._accepted, self._has_written = self._chain or claimed, True
+
+    def record_set(self, last_set: LastSet) -> None:
+        """Records a set on disk, or raises ``SnapshotsUnavailable``."""
+        with self._file_lock:
+            self.history = replace(self.history, last_set=last_set)
+            self._is_recorded = write_history(self._disk, self.history)
+            if not self._is_recorded:
+                raise SnapshotsUnavailable(_UNRECORDED)
 
     def _record(self, conflict: str | None) -> None:
         with self._file_lock:
-            refusals = {url: why for url, why in self._history.refusals.items() if url != self._url}
+            refusals = {url: why for url, why in self.history.refusals.items() if url != self._url}
             if conflict is not None:
                 refusals[self._url] = conflict
-            if refusals != self._history.refusals or not self._is_recorded:
-                self._history = RunHistory(self._history.runs, refusals)
-                self._is_recorded = write_history(self._disk, self._history)
+            if refusals != self.history.refusals or not self._is_recorded:
+                self.history = replace(self.history, refusals=refusals)
+                self._is_recorded = write_history(self._disk, self.history)
 
     def _find_conflict(self, store: ObjectStore, claimed: str | None) -> str | None:
-        history = self._history
+        history = self.history
         if claimed is not None and history.is_foreign(*run_of(claimed), is_claimed=True):
             return _OTHER_COPY
         published = zip(self._published_lsns(store), self.run.lsns, strict=True)
@@ -138,8 +132,13 @@ class Ownership:
             if epoch == self.run.epoch:
                 continue
             for increment in self._read_end(store, max(p for p in known if p.chain == chain)):
-                lsns = ((each.partition, each.lsn) for each in increment.records)
-                if history.lacks(epoch, lsns, increment.register_changes):
+                writer = run_of(increment.run)
+                if history.is_foreign(*writer):
+                    return _OTHER_COPY
+                # Before release 0.10.0, an increment has no LSNs but those of its records.
+                ends = [(each.partition, each.lsn) for each in increment.records]
+                ends += enumerate(increment.lsns)
+                if history.lacks(writer[0], ends, increment.register_changes):
                     return _OLDER_COPY
         return None
 
@@ -151,7 +150,7 @@ class Ownership:
     def _read_end(self, store: ObjectStore, known: ChainPosition) -> Iterator[Increment]:
         """Yields a chain's last increments. ``known`` may come from a stale listing."""
         end = known.number + 1
-        while _plain(store).get(increment_key(ChainPosition(known.chain, end))) is not None:
+        while unsealed(store).get(increment_key(ChainPosition(known.chain, end))) is not None:
             end += 1
         for number in reversed(range(end)[-INCREMENTS_COMPARED:]):
             position = ChainPosition(known.chain, number)
@@ -165,15 +164,3 @@ class Ownership:
             except ObjectStoreRefused:
                 if not isinstance(store, SealedStore) or store.key_id_of(key) in store.key_ids:
                     raise
-
-
-def _decode_claim(content: bytes) -> str | None:
-    """Returns the claimed chain. A damaged claim is replaced like a lost one."""
-    with suppress(SnapshotDamaged, ValueError):
-        run_of(chain := decode(content, ChainClaim, CLAIM_KEY).chain)
-        return chain
-    return None
-
-
-def _plain(store: ObjectStore) -> ObjectStore:
-    return store.inner if isinstance(store, SealedStore) else store

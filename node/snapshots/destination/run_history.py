@@ -9,6 +9,7 @@ This is a file rather than a register, because release 0.8.0 would save a regist
 from collections.abc import Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.core.structured_logging import logger
 from perdure.storage.data_directory import RUNS_FILE
@@ -34,6 +35,16 @@ class Run(msgspec.Struct, frozen=True):
     worked_ms: int = 0
 
 
+class LastSet(msgspec.Struct, frozen=True):
+    """The last set whose document this node has sent, even if the store never received it."""
+
+    name: str
+    # Identifies the key that encrypted it.
+    key_id: str
+    # The size of its chain at its cut.
+    chain_size: int
+
+
 class RunHistory(msgspec.Struct, frozen=True):
     """The contents of the ``RUNS`` file."""
 
@@ -41,11 +52,13 @@ class RunHistory(msgspec.Struct, frozen=True):
     runs: tuple[Run, ...] = ()
     # Why the node must not write to a destination, by URL.
     refusals: dict[str, str] = {}
+    # Releases before 0.13.0 drop this, so the chain isn't resumed after one of them has run.
+    last_set: LastSet | None = None
 
     def with_run(self, run: Run) -> "RunHistory":
         """Appends a run. Runs from before a split are dropped, as their LSNs no longer apply."""
         kept = (r for r in self.runs if len(r.lsns) == len(run.lsns) and r.epoch < run.epoch)
-        return RunHistory((*kept, run)[-RUNS_MAX:], self.refusals)
+        return replace(self, runs=(*kept, run)[-RUNS_MAX:])
 
     def is_foreign(self, epoch: int, id: int, *, is_claimed: bool = False) -> bool:
         """Returns whether a run certainly took place on another disk.
@@ -67,6 +80,11 @@ class RunHistory(msgspec.Struct, frozen=True):
         ends = dict(enumerate(following.lsns))
         has_more_records = any(lsn > ends.get(partition, 0) for partition, lsn in lsns)
         return has_more_records or register_changes > following.register_changes
+
+    def includes(self, epoch: int, id: int, lsns: Sequence[int], register_changes: int) -> bool:
+        """Returns whether an earlier run certainly took place on this disk, and reached a state."""
+        is_own = any((each.epoch, each.id) == (epoch, id) for each in self.runs[:-1])
+        return is_own and not self.lacks(epoch, enumerate(lsns), register_changes)
 
     def last_work_ms(self, lsns: Sequence[int], times_ms: Sequence[int]) -> int:
         """Returns when the node last did any work, given each partition's last record."""

@@ -156,16 +156,18 @@ def _find_log_end(
 ) -> ChainPosition | None:
     """Returns a generation's ``Head.log_end``. ``start`` is the position of its newest set."""
     store = open_folder(destination, generation.folder)
-    end = max(list_increments_from(store, start), default=start)
-    # The listing may be stale, so count up from its end.
-    while end is not None:
+    end = position = max(list_increments_from(store, start), default=start)
+    # The listing may be stale, so count up from its end, even past a stop.
+    while position is not None:
+        has_changes = True
         with suppress(SnapshotDamaged):  # An encrypted store detects damage in ``get``.
-            if (stored := store.get(increment_key(end))) is None:
+            if (stored := store.get(increment_key(position))) is None:
                 break
-            increment = decode_increment(stored.content, end, generation.fingerprint)
-            if not increment.records and increment.registers is None:
-                break  # Stopping an idle node doesn't make a restored copy out of date.
-        end = ChainPosition(end.chain, end.number + 1)
+            increment = decode_increment(stored.content, position, generation.fingerprint)
+            has_changes = bool(increment.records) or increment.registers is not None
+        position = ChainPosition(position.chain, position.number + 1)
+        if has_changes:  # Stopping an idle node doesn't make a restored copy out of date.
+            end = position
     return end
 
 

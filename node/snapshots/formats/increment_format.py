@@ -1,7 +1,7 @@
 """The storage format of continuous backup.
 
 An *increment* holds about a second of records from all partitions, each in the order of its log.
-A *chain* is a numbered sequence of increments, all written by one process.
+A *chain* is a numbered sequence of increments, written by one process at a time.
 
 ```
 log/<chain>/<number>        an increment, as MessagePack in a Zstandard frame; written once
@@ -60,6 +60,17 @@ class Increment(Document, frozen=True, kw_only=True):
     register_changes: int = 0
     # Every partition's LSN after the records. Empty before release 0.10.0.
     lsns: tuple[int, ...] = ()
+    # Names the run that wrote it, like a chain, unless that run began the chain.
+    writer: str = ""
+    # True for the first increment of such a run, which may hold much older changes.
+    is_catching_up: bool = False
+    # Roughly the uncompressed size of the chain up to here. Always 0 before release 0.13.0.
+    chain_size: int = 0
+
+    @property
+    def run(self) -> str:
+        """The name of a chain of the run that wrote this increment."""
+        return self.writer or self.position.chain
 
 
 def encode_increment(increment: Increment) -> bytes:
@@ -106,6 +117,12 @@ def run_of(chain: str) -> tuple[int, int]:
     """Returns the epoch and the random bits in a chain's name, or raises ``ValueError``."""
     epoch, _, random_bits = chain.split("-")
     return int(epoch), int(random_bits, 16)
+
+
+def order_of(chain: str) -> tuple[int, int]:
+    """Returns the epoch and the counter in a chain's name, which rise with every chain."""
+    epoch, counter, _ = chain.split("-")
+    return int(epoch), int(counter)
 
 
 def increment_key(position: ChainPosition) -> str:

@@ -14,12 +14,14 @@ from msgspec.structs import replace
 from perdure.core.errors import SnapshotDamaged
 from perdure.core.executor import start_thread
 from perdure.core.timestamps import format_time
+from perdure.node.snapshots.formats.chain_claim import read_claim
 from perdure.node.snapshots.formats.increment_format import (
     LOG_PREFIX,
     Increment,
     chain_name,
     decode_increment,
     increment_key,
+    order_of,
     parse_increment_key,
 )
 from perdure.node.snapshots.formats.snapshot_files import list_sets, read_set
@@ -41,7 +43,7 @@ class Tail:
         has_later_chain: Whether the node went on to start another chain.
         recovery_ms: The recovery point, as far as the tail has been read.
         is_final: Whether the node stopped cleanly at that point.
-        lsns: The partitions' LSNs at that point, if an increment has recorded them.
+        last: The increment that ends at that point, if any.
         damage: The error that ended the tail early, if its loss was accepted.
         until_ms: The time that was passed to ``stop_at``, if any.
         may_lack_changes: Whether the node may have made changes by then that aren't in the tail.
@@ -66,10 +68,22 @@ class Tail:
         self.has_later_chain = any(each.chain > first.chain for each in listed)
         self.recovery_ms = document.state_ms if document.cut_ms else document.created_ms
         self.is_final = False
-        self.lsns: tuple[int, ...] = ()
+        self.last: Increment | None = None
         self.damage: SnapshotDamaged | None = None
         self.until_ms: int | None = None
         self.may_lack_changes = False
+        # The order of the latest run or chain that is known to have reached the backup.
+        self._reached = max(order_of(first.chain), (epoch, 0)) if document.log else (epoch + 1, -1)
+
+    def has_later_writer(self) -> bool:
+        """Returns whether a later run or chain has begun, and added nothing to this tail.
+
+        The tail must have been read to its end.
+        """
+        if self.has_later_chain:
+            return True
+        claimed = read_claim(self._store).chain
+        return claimed is not None and order_of(claimed) > self._reached
 
     def stop_at(self, until_ms: int, following: SnapshotSet | None) -> None:
         """Drops the increments that closed after a time. ``following`` is the next set, if any.
@@ -79,13 +93,20 @@ class Tail:
         """
         closed_ms: dict[int, int] = {}
         damage: dict[int, SnapshotDamaged] = {}
+        overdue: set[int] = set()  # A restart has delayed records from before the time in these.
 
         def is_beyond(number: int) -> bool:
             try:
-                closed_ms[number] = self._decode(number, self._download(number)).closed_ms
+                increment = self._decode(number, self._download(number))
             except SnapshotDamaged as error:
                 damage[number] = error
-            return number in damage or closed_ms[number] > until_ms
+                return True
+            if increment.is_catching_up and any(
+                r.created_ms <= until_ms for r in increment.records
+            ):
+                overdue.add(number)
+            closed_ms[number] = increment.closed_ms
+            return increment.closed_ms > until_ms
 
         self.until_ms, self.recovery_ms = until_ms, self._document.state_ms
         # A pinned set's chain may continue after the increments that have been deleted.
@@ -100,8 +121,10 @@ class Tail:
         if end.number in damage:
             deque(self.read(), maxlen=0)  # An earlier increment may be damaged too.
             raise self._explain_limit(damage[end.number])
-        is_interrupted = following.log != end if following else self.has_later_chain
-        self.may_lack_changes = is_exhausted and is_interrupted
+        if is_exhausted:
+            self.may_lack_changes = following.log != end if following else self.has_later_writer()
+        else:
+            self.may_lack_changes = end.number in overdue
 
     def check_newest(self) -> None:
         """Checks that retention can't have shortened the tail before its end was found.
@@ -183,7 +206,7 @@ class Tail:
         for number, content in zip(numbers, self._download_all(numbers), strict=True):
             increment = self._decode(number, content)
             self.recovery_ms, self.is_final = increment.closed_ms, increment.is_final
-            self.lsns = increment.lsns
+            self.last = increment
             yield increment
 
     def _download_all(self, numbers: Sequence[int]) -> Iterator[bytes]:
@@ -219,7 +242,9 @@ class Tail:
 
     def _decode(self, number: int, content: bytes) -> Increment:
         position = ChainPosition(self._chain, number)
-        return decode_increment(content, position, self._document.fingerprint)
+        increment = decode_increment(content, position, self._document.fingerprint)
+        self._reached = max(self._reached, order_of(increment.run))
+        return increment
 
     def _explain_limit(self, error: SnapshotDamaged) -> SnapshotDamaged:
         return SnapshotDamaged(
@@ -241,10 +266,10 @@ def find_end(store: ObjectStore, document: SnapshotSet) -> SnapshotSet:
         tail.skip_to_end()
     except SnapshotDamaged:
         return document
-    if not tail.lsns:
+    if tail.last is None or not tail.last.lsns:
         return document
     members = (
-        SetMember(each.partition, replace(each.snapshot, lsn=tail.lsns[each.partition]))
+        SetMember(each.partition, replace(each.snapshot, lsn=tail.last.lsns[each.partition]))
         for each in document.members
     )
     return replace(document, members=tuple(members), cut_ms=tail.recovery_ms)

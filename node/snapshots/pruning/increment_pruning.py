@@ -62,7 +62,7 @@ def find_old_increments(
 ) -> tuple[list[str], bool]:
     """Returns the keys in ``stored`` that follow no recent set, and whether the listing was stale.
 
-    This process must have saved the first set in ``recent``, which is the newest.
+    This node must have saved the first set in ``recent``, which is the newest.
     """
     sweep = OldIncrements(oldest=recent[-1].name, last_saved=recent[0].name, kept=kept)
     listing = Listing(objects=stored, sets=recent)

@@ -67,7 +67,7 @@ def describe_gaps(backup: Backup, tail: Tail) -> list[str]:
                 f"the backup has a gap after {format_time(tail.recovery_ms)}. Any changes between "
                 "then and the requested time can't be restored"
             )
-    elif tail.has_later_chain or backup.has_successor:
+    elif backup.has_successor or tail.has_later_writer():
         gaps.append(
             "changes made after the recovery point can't be restored, because the node hasn't "
             "saved the snapshot set that they depend on"

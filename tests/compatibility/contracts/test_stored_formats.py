@@ -24,7 +24,7 @@ from perdure.node.snapshots.destination.generations import (
     list_all_sets,
     read_generations,
 )
-from perdure.node.snapshots.destination.ownership import CLAIM_KEY, ChainClaim
+from perdure.node.snapshots.formats.chain_claim import CLAIM_KEY, ChainClaim
 from perdure.node.snapshots.formats.increment_format import (
     decode_increment,
     encode_increment,

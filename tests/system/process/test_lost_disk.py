@@ -106,10 +106,19 @@ class Shop:
     async def move_after_clean_stop(self) -> None:
         self._order_count += 5
         await self._buy_all()
+        await until(lambda: self._admin("/perdure/snapshots"), lambda s: s["backup_lag_ms"] == 0)
+        sets = (await self._snapshots("list"))["sets"]
+        self._order_count += 5
+        await self._buy_all()
+        self.node.kill()
+        await self._start()  # It continues the chain, and so needs no set.
+        self._order_count += 5
+        await self._buy_all()
         charges = self._charges()
         assert await asyncio.to_thread(self.node.terminate) == 0
         shutil.rmtree(self.node.base_dir)
 
+        assert (await self._snapshots("list"))["sets"] == sets
         assert (await self._snapshots("verify"))["is_final"]
         destination = self._settings["PERDURE_SNAPSHOTS__DESTINATION"]
         self.node.environment["PERDURE_CLUSTER__RESTORE_FROM"] = destination

@@ -17,8 +17,9 @@ from perdure.core.errors import (
     SnapshotsUnavailable,
 )
 from perdure.node.snapshots.destination import run_history
-from perdure.node.snapshots.destination.ownership import CLAIM_KEY, Ownership
+from perdure.node.snapshots.destination.ownership import Ownership
 from perdure.node.snapshots.destination.run_history import Run, read_history
+from perdure.node.snapshots.formats.chain_claim import CLAIM_KEY
 from perdure.node.snapshots.formats.increment_format import (
     AppliedRecord,
     Increment,

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import zstandard
 from tests.simulation.harness.backup.history import require
@@ -18,9 +18,16 @@ from tests.simulation.harness.environment.step_threads import SimEvent, StepThre
 from perdure.node.snapshots.destination.generations import FOLDERS_PREFIX
 from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
 from perdure.storage.encrypted_store import SealedStore
-from perdure.storage.object_store import Condition, ListedObject, StoredObject
+from perdure.storage.object_store import Condition, ConditionFailed, ListedObject, StoredObject
 
 Objects = dict[str, tuple[bytes, int]]
+_FOREVER_S = 1e6
+
+
+class Write(NamedTuple):
+    key: str
+    content: bytes
+    condition: Condition | None
 
 
 class Destination:
@@ -31,7 +38,17 @@ class Destination:
         # Keys whose write was still on its way when the node saw it fail.
         self.late: set[str] = set()
         self.increments: list[tuple[str, bytes, SlowStore]] = []  # every attempt to write one
+        # The writes that were on their way when their process was killed.
+        self.orphans: list[Write] = []
+        # The chance that one of them arrives with each later request.
+        self.arrival_chance = 0.0
         self._keys = keys
+
+    def deliver_orphans(self, is_due: Callable[[Write], bool] = lambda _: True) -> None:
+        for write in [*filter(is_due, self.orphans)]:
+            self.orphans.remove(write)
+            with suppress(ConditionFailed):
+                self.bucket.put(*write)
 
     def open(self, objects: Objects) -> SealedStore:
         """Returns a reliable store that decrypts these objects."""
@@ -43,10 +60,12 @@ class Destination:
         return {key for key, (stored, _) in objects if text.encode() in self._unpack(key, stored)}
 
     def check_writes(self) -> None:
-        first: dict[str, object] = {}
+        """Checks that a process retries with the same content. Its successor may use the key."""
+        first: dict[tuple[str, SlowStore], bytes] = {}
         for key, stored, process in self.increments:
-            write = self._unpack(key, stored), process
-            require(first.setdefault(key, write) == write, "written-once", f"{key} was reused")
+            content = self._unpack(key, stored)
+            is_same = first.setdefault((key, process), content) == content
+            require(is_same, "written-once", f"{key} was reused")
 
     def _unpack(self, key: str, stored: bytes) -> bytes:
         if key.startswith(FOLDERS_PREFIX):  # Encryption covers the key within its generation.
@@ -69,6 +88,8 @@ class SlowStore(SimObjectStore):
         # Requests for keys that contain this text hang until the given time.
         self.hang = "", 0.0
         self.requested: list[str] = []
+        self.in_flight: list[Write] = []
+        self._hanging_writes: tuple[str, ...] = ()
         self._destination = destination
         self._loop = loop
         self.latency_s_max = dice.choice((0, 0.02, 0.06))
@@ -80,7 +101,14 @@ class SlowStore(SimObjectStore):
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
         if LOG_PREFIX in key:
             self._destination.increments.append((key, content, self))
+        self.in_flight.append(write := Write(key, content, condition))
         self._wait(key)
+        if any(text in key for text in self._hanging_writes):
+            SimEvent().wait(_FOREVER_S)
+        self.in_flight.remove(write)
+        # A rival for the same key matters most if it arrives just before or after this write.
+        chance = self._destination.arrival_chance and 0.4
+        self._destination.deliver_orphans(lambda each: each.key == key and self._strikes(chance))
         waiting = set(self.bucket.waiting)
         try:
             return super().put(key, content, condition)
@@ -96,8 +124,19 @@ class SlowStore(SimObjectStore):
         self._wait(prefix)
         return super().list(prefix, after)
 
+    def hang_writes(self, *texts: str) -> None:
+        """From now on, a write gets no response if its key contains one of these texts."""
+        self._hanging_writes = texts
+
+    def disconnect(self) -> None:
+        """Leaves the writes of a killed process on their way."""
+        self._destination.orphans += self.in_flight
+        self._destination.late.update(each.key for each in self.in_flight)
+        self.in_flight = []
+
     def _wait(self, key: str) -> None:
         self.requested.append(key)
+        self._destination.deliver_orphans(lambda _: self._strikes(self._destination.arrival_chance))
         text, until = self.hang
         if text in key and until > self._loop.time():
             SimEvent().wait(until - self._loop.time())

@@ -59,7 +59,20 @@ class Life:
         for task in done:
             task.result()
         await cancel_and_wait(*tasks)
+        if not is_stopped and dice.random() < 0.6:
+            await self._begin_write()
         await (self._stop() if is_stopped else self._sample())
+
+    async def _begin_write(self) -> None:
+        """Returns while an increment or a set's document is on its way to the store."""
+        store, text = self.process.store, self._dice.choice((LOG_PREFIX, LOG_PREFIX, "sets/"))
+        store.hang_writes(text)
+        self._protected_at = inf
+        await self._transfer()
+        task = asyncio.create_task(self._take_set()) if self._dice.random() < 0.5 else None
+        await asyncio.sleep(self._dice.uniform(1, 3))
+        self._world.happened["killed during a write"] += bool(store.in_flight)
+        await cancel_and_wait(*filter(None, [task]))
 
     async def run_to_completion(self) -> None:
         """Lets all work finish without faults, and checks the ledger and the idle node."""

@@ -54,11 +54,11 @@ class NodeProcess:
         self._executors: list[SimExecutor] = []
         self._threads = StepThreads()
         self._is_watching = self._is_running = False
-        self._can_block = True
+        self.can_block = True
 
     def avoid_threads(self) -> None:
         """Runs each job's requests without pauses in between, which is much faster."""
-        self._can_block, self.store.latency_s_max = False, 0
+        self.can_block, self.store.latency_s_max = False, 0
 
     def run(self, main: Coroutine[Any, Any, None]) -> None:
         """Runs ``main``, and then kills the process if the node hasn't been stopped."""
@@ -108,6 +108,7 @@ class NodeProcess:
         self._is_running = False
 
     def _kill(self) -> None:
+        self.store.disconnect()
         for executor in self._executors:
             executor.kill()
         self._threads.close()
@@ -121,7 +122,7 @@ class NodeProcess:
         return self._executors[-1]
 
     def _make_pool(self, _: str, thread_count: int) -> BlockingPool | SimExecutor:
-        if not self._can_block:
+        if not self.can_block:
             return self._make_thread()
         return BlockingPool(self._threads, thread_count)
 

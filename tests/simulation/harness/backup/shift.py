@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from tests.simulation.harness.backup.bank import ACCOUNTS, Account
+from tests.simulation.harness.backup.catalog import find_marks
 from tests.simulation.harness.backup.history import History, require
 from tests.simulation.harness.backup.node_process import NodeProcess
 from tests.simulation.harness.backup.power import Power
@@ -16,6 +17,7 @@ from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure import App
 from perdure.core.errors import PerdureError
+from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
 from perdure.node.snapshots.formats.snapshot_format import SnapshotSet
 from perdure.node.snapshots.set_taker import SetTaker
 
@@ -39,6 +41,7 @@ class Shift:
         self._power = Power(self._disk, world.dice)
         self._power_lost = self.process.loop.create_future()
         self._marks: set[str] = set()
+        self._accidents = world.accident_count
 
     def run(self, *, is_clone: bool = False) -> Path:
         """Returns the disk that the node leaves behind."""
@@ -99,6 +102,8 @@ class Shift:
                 self._power_lost.set_result(None)
 
         self._power.before_sync = fail
+        if self.process.can_block and self._dice.random() < 0.5:
+            self.process.store.hang_writes(LOG_PREFIX)
         while True:
             await self._work()
             await asyncio.sleep(self._dice.random())
@@ -139,11 +144,24 @@ class Shift:
         self.process.store.faults = BucketFaults()
         self._world.deliver_late_writes()
         await asyncio.sleep(4)
+        await self._check_history()
         if self._world.is_owner:
             is_saved = await self._take_set() or await self._take_set()
             require(is_saved, "owner-backs-up", str(self._scheduler.statistics().last_failure))
         if self._retention.erasing:
             await self._await_erasure(5)
+
+    async def _check_history(self) -> None:
+        """Checks that a backup that is reported as complete has this node's work, and no other."""
+        world, client = self._world, self.process.client
+        entries = [entry for name in ACCOUNTS for entry in await client.call(Account(name).read)]
+        await asyncio.sleep(2.5)
+        if self.process.backup.statistics().lag_ms or self._accidents != world.accident_count:
+            return
+        catalog, own = self._retention.catalog, find_marks(map(str.encode, entries))
+        saved = entry.marks if (entry := catalog.entries.get(catalog.names[0])) else None
+        require(saved == own, "one-history", f"the backup has {saved}, and the node {own}")
+        world.happened["histories compared"] += 1
 
     async def _pin(self) -> None:
         pinned, names = self._retention.pinned, list(self._retention.catalog.entries)

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import patch
 
 import lmdb
@@ -20,6 +21,7 @@ from perdure.embed import embedded_node
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, SnapshotsConfig, WorkerConfig
 from perdure.node.snapshots.continuous import backup_queue
+from perdure.node.snapshots.continuous.backup_queue import BackupQueue
 from perdure.node.snapshots.formats import log_tail
 from perdure.node.snapshots.restore import log_replay
 from perdure.storage import disk
@@ -31,6 +33,7 @@ class World:
         keys = [dice.randbytes(32)] if dice.random() < 0.3 else []
         (folder / "keys").write_bytes(b"".join(map(b64encode, keys)))
         self.destination = Destination(keys)
+        self.destination.arrival_chance = dice.choice((0.2, 0.02, 0.005))
         self.happened = Counter[str]()
         self.time = 0.0
         self._numbers = count()
@@ -52,13 +55,19 @@ class World:
         return f"{kind}-{next(self._numbers)}"
 
     def deliver_late_writes(self) -> None:
+        self.destination.deliver_orphans()
         while waiting := self.destination.bucket.waiting:
             waiting.pop()()
 
     @contextmanager
     def _simulated(self) -> Iterator[None]:
-        dice = self.dice
+        dice, resume = self.dice, BackupQueue.resume
         size, waiting = dice.choice(((1 << 23, 1 << 26), (1500, 1 << 26), (1500, 8_000)))
+
+        def count_resumption(*arguments: Any) -> None:
+            self.happened["chains resumed"] += 1
+            resume(*arguments)
+
         with (
             patch.multiple(
                 backup_queue, INCREMENT_BYTES=size, INCREMENTS_WAITING_BYTES_MAX=waiting
@@ -72,6 +81,7 @@ class World:
             # A killed process loses nothing that it has written, so syncs would only cost time.
             patch.object(disk, "sync_descriptor", lambda *_, **__: None),
             patch.object(lmdb, "open", partial(lmdb.open, sync=False)),
+            patch.object(BackupQueue, "resume", count_resumption),
             cached_schemas(),
         ):
             yield
