@@ -9,6 +9,7 @@ The same search finds the calls that have expired, to which the rerun could no l
 """
 
 import asyncio
+from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -262,7 +263,8 @@ async def _find_undone(
                 found.absent.append((call, run))
             if attaches and run.has_failed and call.has_succeeded is not None:
                 found.failed.append((call, run))
-            if attaches and not (retries_children and run.has_failed):
+            starts_over = attaches and retries_children and run.has_failed
+            if attaches and not starts_over:
                 if may_be_undone and not (run.has_failed or run.is_unfinished):
                     found.at_risk.append(call.callee)
                 if call.undone_at_ms and run.keeps_earlier_work:
@@ -273,9 +275,7 @@ async def _find_undone(
                     found.undone.append(call.callee)
                     continue
             is_cancelled = run.is_cancelling or (interrupts and is_direct and run.is_unfinished)
-            for inner in run.calls:
-                at_ms = max(call.undone_at_ms, inner.undone_at_ms)
-                repeated = replace(inner, undone_at_ms=at_ms, target=call.target and inner.target)
+            for repeated in _calls_below(call, run, starts_over):
                 entry = _Visit(
                     repeated,
                     is_direct=False,
@@ -286,6 +286,15 @@ async def _find_undone(
                     seen.add(entry)
                     pending.append(entry)
     return found._replace(undone=[*dict.fromkeys(found.undone)])
+
+
+def _calls_below(call: OutgoingCall, run: LatestRun, starts_over: bool) -> Iterator[OutgoingCall]:
+    """Yields a callee's own calls, which count as compensated if the call to it does."""
+    # A failed child starts over only if its own retry allows it, which ignores its callers' sagas.
+    inherited_ms = 0 if starts_over else call.undone_at_ms
+    for inner in run.calls:
+        at_ms = max(inherited_ms, inner.undone_at_ms)
+        yield replace(inner, undone_at_ms=at_ms, target=call.target and inner.target)
 
 
 def _attaches(call: OutgoingCall, run: LatestRun, is_direct: bool) -> bool:

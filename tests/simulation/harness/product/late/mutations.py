@@ -276,6 +276,11 @@ SCENARIOS = {each.rule: each.scenario for each in MUTATIONS} | {
         retention=Retention(workflow=30),
         way="start over",
     ),
+    "a failed child in a compensated saga can't start over, because its call has expired": _tell(
+        Saga(2, (Book(3, refund=_BROKEN), Call(4, (Call(5, target="object"), _FAIL), "workflow"))),
+        retention=Retention(workflow=30),
+        way="start over",
+    ),
     "a call in a compensated saga has succeeded after its caller failed": _tell(
         Saga(2, (Book(3), Call(4, (Gather(5, (_FAIL, Call(6, (Book(7),)))),)))), target="workflow"
     ),
