@@ -98,6 +98,14 @@ def test_a_failure_waits_for_running_steps(failure: t.Node, seconds, failed_at: 
     assert_agreement(scenario)
 
 
+@pytest.mark.parametrize(("deadline", "failed_at"), [(2, 1.7), (3.7, 2.7), (5, 3.7)])
+def test_a_failure_stops_waiting_before_the_deadline(deadline: float, failed_at: float) -> None:
+    checks = t.Check(3, t.Step(1.7, "declined")), t.Check(4, t.Step(6.1))
+    story = Story(t.Call(1, (t.FanOut(2, checks),), deadline=deadline))
+    assert round(Prediction(story).outcomes["1"][0], 2) == failed_at
+    assert_agreement(Scenario((story,)))
+
+
 def test_an_abandoned_task_is_not_blamed_for_a_missing_await() -> None:
     waiting = t.FanOut(4, (t.Check(5), t.Check(6)), "in_turn")
     assert_agreement(scenario_of(t.Try(2, (t.Gather(3, (waiting, t.Raise(7))),))))

@@ -25,6 +25,7 @@ Outcome = Receipt | TerminalError
 _Body = Callable[["_Handler"], Awaitable[Receipt]]
 _HORIZON_S = 10_000
 _QUIET_S, _WAIT_MAX_S = 2, 10  # how long a failing handler waits for a result, and in all
+_DEADLINE_MARGIN_S = 1  # how long before its deadline it stops waiting
 _IS_CLEANUP = ContextVar("is_cleanup", default=False)
 
 
@@ -171,9 +172,9 @@ class _Handler(Interpreter):
         siblings, failed_at = self._siblings, self._loop.time()
         # A result that arrives just at the limit is a tie, so the limit must move either way.
         shift = self._loop.latency() - self._loop.latency()
+        limit = min(failed_at + _WAIT_MAX_S, self._invocation.deadline - _DEADLINE_MARGIN_S)
         while not (siblings.is_cancelled or siblings.is_cancel_pending):
-            due = min(max(failed_at, self._result_at) + _QUIET_S, failed_at + _WAIT_MAX_S)
-            due += shift
+            due = min(max(failed_at, self._result_at) + _QUIET_S, limit) + shift
             if self._loop.time() >= due or all(map(self.link.is_stopping, self._working)):
                 return
             self._progress.clear()
