@@ -253,14 +253,8 @@ async def _find_undone(
             if run.is_cancelling and (is_detached or run.is_rerun or (run.calls and not is_direct)):
                 found.unawaited.append(run.id or call.callee)
             attaches = _attaches(call, run, is_direct)
-            hides_calls = run.has_lost_calls and (run.has_failed or not attaches)
-            service = call.target.partition("/")[0]
-            if call.target and evidence.is_newcomer(
-                context, service, call.made_at_ms, run.first_created_at_ms
-            ):
-                found.absent.append((call, replace(run, has_expired=True)))
-            elif call.target and (run.kind == "missing" or run.has_expired or hides_calls):
-                found.absent.append((call, run))
+            if (absent := _find_absent(context, call, run, attaches)) is not None:
+                found.absent.append((call, absent))
             if attaches and run.has_failed and call.has_succeeded is not None:
                 found.failed.append((call, run))
             starts_over = attaches and retries_children and run.has_failed
@@ -286,6 +280,19 @@ async def _find_undone(
                     seen.add(entry)
                     pending.append(entry)
     return found._replace(undone=[*dict.fromkeys(found.undone)])
+
+
+def _find_absent(
+    context: Context, call: OutgoingCall, run: LatestRun, attaches: bool
+) -> LatestRun | None:
+    """Returns what is known of a callee if it, or a journal that matters, is no longer there."""
+    if not call.target:
+        return None
+    service = call.target.partition("/")[0]
+    if evidence.is_newcomer(context, service, call.made_at_ms, run.first_created_at_ms):
+        return replace(run, has_expired=True)
+    hides_calls = run.has_lost_calls and (run.has_failed or not attaches)
+    return run if run.kind == "missing" or run.has_expired or hides_calls else None
 
 
 def _calls_below(call: OutgoingCall, run: LatestRun, starts_over: bool) -> Iterator[OutgoingCall]:
