@@ -376,11 +376,10 @@ class SnapshotScheduler:
             await self._repository.delete_expired_generations()
 
     async def _resume_chain(self) -> None:
-        resumption, newest, is_sound = self._ports.resumption, self._retained.newest, self._is_sound
-        if resumption and await resumption.resume_once(
-            newest, self._health, is_sound=bool(is_sound)
-        ):
-            assert newest is not None
+        if (resumption := self._ports.resumption) is None:
+            return
+        newest, is_sound = self._retained.newest, bool(self._is_sound)
+        if await resumption.resume_once(newest, self._health, is_sound=is_sound) and newest:
             self._pruner.on_set_saved(newest)  # Its author may have been killed before pruning.
 
     async def _check_destination(self) -> None:

@@ -56,7 +56,8 @@ class SetTaker:
         self._retained = retained
         self._health = health
         self._on_saved = on_saved
-        self._attempted_ms = 0  # the timestamp of the last set that this process began
+        # The timestamp of the last set that this process began, or that an earlier run sent.
+        self._attempted_ms = ports.resumption.last_set.created_ms if ports.resumption else 0
 
     async def take(self, reason: str) -> SnapshotSet:
         """Takes a set that can be restored, replacing any objects that the store has lost."""

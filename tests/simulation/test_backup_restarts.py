@@ -323,6 +323,19 @@ def test_clean_stop_right_after_a_restart_loses_nothing(world, is_stopped):
     assert len(world.keys_with("sets/")) == 1
 
 
+def test_late_set_does_not_supersede_a_run_whose_clock_was_set_back(world):
+    world.begin()
+    with world.node() as node:
+        node.wait(100)
+        node.work()
+        node.store.hang_writes("sets/")
+        node.take_set()
+    world.time -= 60
+    _work_and_check(world)
+    world.destination.deliver_orphans()
+    world.check_restore()
+
+
 def test_tail_keeps_its_size_across_a_restart(world):
     with world.node() as node:
         node.wait(5)

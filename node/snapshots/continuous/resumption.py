@@ -48,14 +48,19 @@ class Resumption:
         self._ports = ports
         self._is_decided = False
 
+    @property
+    def last_set(self) -> LastSet:
+        """The last set that any run has sent. Its name is empty if none is known."""
+        return self._ports.ownership.history.last_set or LastSet("", 0, "", 0)
+
     async def record_set(self, document: SnapshotSet, cut: Cut | None) -> None:
         """Call this before saving a set, because its document may arrive after a restart.
 
         Raises:
             SnapshotsUnavailable: The set can't be recorded, so it must not be saved.
         """
-        ports = self._ports
-        last_set = LastSet(document.name, ports.key_id, cut.chain_size if cut else 0)
+        ports, size = self._ports, cut.chain_size if cut else 0
+        last_set = LastSet(document.name, document.created_ms, ports.key_id, size)
         await ports.repository.call(lambda _: ports.ownership.record_set(last_set))
 
     async def resume_once(
@@ -85,7 +90,7 @@ class Resumption:
         self, backup: ContinuousBackup, newest: SnapshotSet, health: BackupHealth
     ) -> int:
         ports, history = self._ports, self._ports.ownership.history
-        last_set = history.last_set or LastSet("", "", 0)
+        last_set = self.last_set
         require(newest.log, "the newest set was taken without continuous backup")
         # Earlier releases write increments unconditionally, and can't tell which run wrote one.
         is_upgraded = all(each.snapshot.apply_version >= RESUMED_CHAINS for each in newest.members)

@@ -39,6 +39,7 @@ class LastSet(msgspec.Struct, frozen=True):
     """The last set whose document this node has sent, even if the store never received it."""
 
     name: str
+    created_ms: int
     # Identifies the key that encrypted it.
     key_id: str
     # The size of its chain at its cut.

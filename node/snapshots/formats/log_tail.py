@@ -93,7 +93,7 @@ class Tail:
         """
         closed_ms: dict[int, int] = {}
         damage: dict[int, SnapshotDamaged] = {}
-        overdue: set[int] = set()  # A restart has delayed records from before the time in these.
+        overdue: set[int] = set()  # increments whose records a restart has delayed past the time
 
         def is_beyond(number: int) -> bool:
             try:
@@ -101,9 +101,8 @@ class Tail:
             except SnapshotDamaged as error:
                 damage[number] = error
                 return True
-            if increment.is_catching_up and any(
-                r.created_ms <= until_ms for r in increment.records
-            ):
+            delayed = increment.records if increment.is_catching_up else ()
+            if any(each.created_ms <= until_ms for each in delayed):
                 overdue.add(number)
             closed_ms[number] = increment.closed_ms
             return increment.closed_ms > until_ms

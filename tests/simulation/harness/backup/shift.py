@@ -210,7 +210,9 @@ class Shift:
                 self._world.note("erasures", secret)
 
     async def _lose_objects(self) -> None:
-        self._world.lose_objects()
+        # Only a node that has found its generation can put back the documents that lead to it.
+        if self.process.components.snapshots._store.known is not None:
+            self._world.lose_objects()
 
     async def _disturb_store(self) -> None:
         store, dice = self.process.store, self._dice
