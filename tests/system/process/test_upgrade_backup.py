@@ -1,0 +1,63 @@
+"""A single node's backup survives a held upgrade, a restart and a rollback.
+
+The earlier release doesn't know about resumed chains. If the held release had resumed one, the
+earlier release would take the node for an old copy, and stop backing it up.
+"""
+
+import asyncio
+import json
+import shutil
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from tests.support.command_line import run_perdure
+from tests.support.server_process import ServerProcess
+from tests.system.process.backups import wait_backed_up
+from tests.system.process.previous_release import CURRENT
+from tests.system.process.previous_release import older as older
+
+pytestmark = pytest.mark.long
+
+_PROGRAM = """
+from perdure import Object, handler, state
+
+class Cart(Object):
+    items = state(factory=list[str])
+
+    @handler
+    async def add(self, item: str) -> list[str]:
+        self.items.append(item)
+        return self.items
+"""
+
+
+def _start(node: ServerProcess, release: Sequence[str], *, holds: bool = False) -> None:
+    node.command = [*release, *node.command[node.command.index("server") :]]
+    node.environment["PERDURE_HOLD_UPGRADE"] = str(holds).lower()
+    node.start_and_wait()
+    asyncio.run(node.wait_for_service("Cart"))
+
+
+def test_rollback_after_a_restart_still_backs_up(tmp_path: Path, older: tuple[str, ...]) -> None:
+    (program := tmp_path / "cart.py").write_text(_PROGRAM)
+    settings = {"PERDURE_SNAPSHOTS__DESTINATION": (tmp_path / "snapshots").as_uri()}
+    runs = {"before": older, "upgraded": CURRENT, "restarted": CURRENT, "rolled back": older}
+    flags = [str(program), "--processes", "1"]
+    with closing(ServerProcess(tmp_path, flags=flags, settings=settings)) as node:
+        for name, release in runs.items():
+            _start(node, release, holds=release is CURRENT)
+            # Once the run has its set, only an increment can hold the next call.
+            asyncio.run(wait_backed_up(node.admin_port))
+            node.call("Cart/ann/add", name)
+            assert node.terminate() == 0
+
+        shutil.rmtree(node.base_dir)
+        target = ("--base-dir", str(node.base_dir), "--node-name", node.node_name)
+        restore = run_perdure(
+            "snapshots", "restore", *target, "--json", command=older, environment=settings
+        )
+        assert json.loads(restore.stdout)["is_final"]
+        _start(node, older)
+        assert node.call("Cart/ann/add", "restored") == [*runs, "restored"]
