@@ -86,13 +86,14 @@ class SetTiming:
     def is_start_set_due(self) -> bool:
         """Returns True if a node that has resumed its chain still needs a set of its own.
 
-        A backup shouldn't depend on another release's set, and without an interval, only a start
-        may ever shorten the tail.
+        A backup shouldn't depend on another release's set, and only a set records ``retain``.
+        Without an interval, nothing else may ever shorten the tail.
         """
         newest, resumption = self._retained.newest, self._ports.resumption
         if newest is None or resumption is None or resumption.resumed_set != newest.name:
             return False
-        return newest.software != self._repository.owner.software or not self._policy.interval_ms
+        current = self._repository.owner.software, self._repository.retain
+        return (newest.software, newest.retain) != current or not self._policy.interval_ms
 
     def have_partitions_settled(self) -> bool:
         if (coordinator := self._ports.coordinator) is not None:

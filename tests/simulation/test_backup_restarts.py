@@ -358,6 +358,18 @@ def test_node_without_an_interval_resumes_and_also_takes_a_set(world):
     assert _newest(world).name > first.name and _newest(world).log.chain == first.log.chain
 
 
+def test_new_retain_is_recorded_at_once_and_warns_if_it_deletes_history(world, caplog):
+    world.begin()
+    _work_and_check(world, retain=20)
+    with world.node() as node:
+        for _ in range(5):
+            node.work()
+            node.take_set()
+        assert len(node.sets) == 7
+    _work_and_check(world, retain=2)
+    assert "snapshots.history.shortened" in caplog.text
+
+
 def test_later_release_resumes_takes_one_set_and_pins_its_predecessor(world):
     world.begin()
     old = _newest(world)
@@ -438,11 +450,13 @@ def test_only_repeated_failures_are_logged(world, caplog, seconds, is_logged):
 # --- What a restore reports -----------------------------------------------------------------------
 
 
-def test_restore_warns_of_a_run_that_never_reached_the_backup(world):
+@pytest.mark.parametrize("interval_ms", [1000, None])
+def test_restore_warns_of_a_run_that_never_reached_the_backup(world, interval_ms):
     world.begin()
     saved = set(world.marks)
-    with world.node(hanging_writes=(LOG_PREFIX,)) as node:
+    with world.node(hanging_writes=(LOG_PREFIX, *_SLOW_SETS), log_interval_ms=interval_ms) as node:
         node.work()
+        node.wait()
         node.stop()
     restored = world.restore()
     assert (restored.marks, restored.is_final) == (saved, False)

@@ -44,7 +44,8 @@ _UNRECORDED = f"{RUNS_FILE} can't be written in the data directory: is the disk 
 class Ownership:
     """Records the last run of ``history`` on disk, and guards its writes to the destination.
 
-    A node without chains respects the claims of others, but makes none.
+    A node without chains makes no first claim. It does replace an earlier run's, so that a restore
+    doesn't take that run's clean stop for the end.
     """
 
     def __init__(
@@ -55,7 +56,8 @@ class Ownership:
         self._disk = disk
         self._url = url
         self._fingerprint = fingerprint
-        self._chain = chain_name(self.run.epoch, 0, self.run.id) if has_chains else None
+        self._chain = chain_name(self.run.epoch, 0, self.run.id)
+        self._has_chains = has_chains
         self._has_written = False
         self._accepted: str | None = None  # the claim under which this run last wrote
         self._file_lock = Lock()
@@ -87,10 +89,11 @@ class Ownership:
             )
         if not self._is_recorded:
             raise SnapshotsUnavailable(_UNRECORDED)
-        if self._chain is not None and claimed != self._chain:
+        if claimed != self._chain and (self._has_chains or claimed is not None):
             claim = ChainClaim(fingerprint=self._fingerprint, chain=self._chain)
             replace_claim(store, stored, claim)
-        self._accepted, self._has_written = self._chain or claimed, True
+            claimed = self._chain
+        self._accepted, self._has_written = claimed, True
 
     def record_set(self, last_set: LastSet) -> None:
         """Records a set on disk, or raises ``SnapshotsUnavailable``."""

@@ -262,10 +262,17 @@ def test_failed_claim_is_retried(node):
     node.claim()
 
 
-def test_node_without_chains_respects_claims_but_makes_none(node):
-    copy, before = node.copy(), node.store.get(CLAIM_KEY)
+def test_node_without_chains_replaces_an_earlier_claim(node):
+    copy = node.copy()
+    node.start(has_chains=False).claim()
+    copy.start().assert_refused("another copy")
+
+
+def test_node_without_chains_respects_claims_but_makes_no_first_one(node):
+    copy = node.copy()
+    node.store.delete(CLAIM_KEY)
     node.start(has_chains=False).check()
-    assert node.store.get(CLAIM_KEY) == before
+    assert node.store.get(CLAIM_KEY) is None
     copy.start().claim()
     node.assert_refused("another copy")
 
