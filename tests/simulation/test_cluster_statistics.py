@@ -11,6 +11,7 @@ from tests.simulation.harness.product import cluster as backend
 from tests.simulation.harness.product.cluster import Cluster
 
 from perdure import App, Service, TerminalError
+from perdure.engine.commands.apply_version import STATISTICS
 
 pytestmark = [
     pytest.mark.slow,
@@ -74,6 +75,7 @@ def test_counts_are_exact_after_a_failover_and_incomplete_ones_say_so() -> None:
 
 def test_long_ranges_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backend, "_UPGRADE_WITHIN_S", 10**6)
+    monkeypatch.setattr(backend, "_OLD_VERSION", STATISTICS - 1)
     cluster = Cluster(random.Random(1), 400, is_upgrading=True)
 
     async def scenario() -> None:

@@ -56,6 +56,7 @@ _ENDINGS = {"kill node": "kill", "power loss": "power", "failover": "stop"}
 _DURATIONS_S = (0.05, 0.5, 3.0, 6.0, 12.0)
 _UPGRADE_SHARE = 0.25
 _UPGRADE_WITHIN_S = 25.0
+_OLD_VERSION = APPLY_VERSION - 1
 _POLL_S = 0.25
 # Longer than the controller's tick, so that any decision that it was about to make has been seen.
 _STABLE_S = 3.0
@@ -166,7 +167,7 @@ class Cluster:
         """Forms the cluster, and waits until workers have registered ``app``."""
         old_machine = self._dice.choice(self._machines)
         if self.is_upgrading:
-            old_machine.apply_version = APPLY_VERSION - 1
+            old_machine.apply_version = _OLD_VERSION
         await create_access(self._world.registers)
         await self._world.start()
         await self._until(self._is_formed, "the cluster has formed")
