@@ -2,7 +2,7 @@
 
 A commit is durable when it returns, and a crash can't corrupt the file. Only the storage thread
 writes, and reads see the same committed state until ``refresh`` is called. Callers always work with
-rows, whether or not the file packs them into blocks (see ``blocks.py``).
+rows, however the file stores them (see ``lmdb_rows.py``).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -81,7 +81,10 @@ class KeyValueStore(Protocol):
         ...
 
     def first_key(self, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first key in ``[lower, upper)``, if any, skipping over a large value."""
+        """Returns the first key in ``[lower, upper)``, if any, skipping over a large value.
+
+        If the range starts with many deleted rows, this may return one of their keys instead.
+        """
         ...
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
@@ -97,6 +100,7 @@ class KeyValueStore(Protocol):
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
         may_pack: bool = False,
+        may_start_runs: bool = False,
     ) -> None:
         """Atomically deletes the ``cleared`` ranges and ``deleted`` keys, then stores ``written``.
 
@@ -104,7 +108,9 @@ class KeyValueStore(Protocol):
         thread while other threads read.
 
         ``may_pack`` lets the store switch to a layout that releases before 0.7.0 can't read. The
-        store keeps that layout until a commit clears all of its rows.
+        store keeps that layout until a commit clears all of its rows. Likewise, ``may_start_runs``
+        lets a large store start using sorted runs, which releases before 0.13.0 would overlook.
+        They only pay off for commits that are small compared with the store.
 
         Raises:
             MapFull: The map is too small. Nothing was written.

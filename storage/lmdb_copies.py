@@ -16,8 +16,9 @@ from perdure.storage.blocks import BlockDamaged, pack, pack_singly
 from perdure.storage.compaction import MissedChanges
 from perdure.storage.disk import sync_path
 from perdure.storage.kv_store import MapFull
+from perdure.storage.lmdb_blocks import LAYOUT_KEY
 from perdure.storage.lmdb_files import DATA_FILE, META_PAGES, open_environment, write_commit
-from perdure.storage.lmdb_rows import LAYOUT_KEY, Layout, RowReader, read_layout
+from perdure.storage.lmdb_rows import Layout, RowReader, read_layout
 from perdure.storage.readahead import Readahead
 
 
@@ -147,7 +148,8 @@ class LmdbCompaction:
         failpoint("compaction.after_copy")
 
     def rewrite(self) -> None:
-        # LMDB's own copy keeps the branch pages, whose separators may be keys of deleted rows.
+        # LMDB's own copy keeps the branch pages, whose separators may be keys of deleted rows. It
+        # also keeps the sorted runs, and the rows that those replace or delete.
         self._folder.mkdir(0o700)
         try:
             with open_environment(self._folder, self._env.info()["map_size"]) as copy:

@@ -174,6 +174,7 @@ class MemoryStore:
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
         may_pack: bool = False,
+        may_start_runs: bool = False,
     ) -> None:
         known, keys = self.tables.rows
         values = dict(known)

@@ -9,6 +9,7 @@ import logging
 import os
 import sys
 from collections.abc import Generator
+from importlib.util import find_spec
 
 import pytest
 from hypothesis import settings
@@ -23,6 +24,12 @@ from perdure.core.limits import GC_THRESHOLDS
 
 # At import time, because other conftest files and test modules read the environment as they load.
 isolation.reset_inherited_state()
+
+# The tests' tables are too small for sorted runs, which every node in production has.
+if find_spec("lmdb"):  # The SDK's tests also run without the server's dependencies.
+    from tests.support.sorted_runs import force_runs
+
+    force_runs()
 
 # The helpers in these folders make assertions too, whose failures should show their values.
 pytest.register_assert_rewrite("tests.engine", "tests.node", "tests.system.process")

@@ -41,6 +41,7 @@ class WitnessStore(MemoryStore):
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
         may_pack: bool = False,
+        may_start_runs: bool = False,
     ) -> None:
         self.written.update(written)
         super().commit(cleared, deleted, written)

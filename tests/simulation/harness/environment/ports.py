@@ -147,6 +147,7 @@ class SimStore(MemoryStore):
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
         may_pack: bool = False,
+        may_start_runs: bool = False,
     ) -> None:
         tables = self.tables
         if self._life != tables.disk.life:

@@ -72,6 +72,7 @@ class _Store(SimStore):
         deleted: Sequence[bytes],
         written: Sequence[Row],
         may_pack: bool = False,
+        may_start_runs: bool = False,
     ) -> None:
         super().commit(cleared, deleted, written)
         if self.compaction is not None:

@@ -31,7 +31,7 @@ class _Changes:
         Flush(cast(Any, self), flush._memtable, flush.meta).run()
 
     def commit(
-        self, cleared: Sequence[_Row], deleted: Sequence[bytes], written: Sequence[_Row], _: bool
+        self, cleared: Sequence[_Row], deleted: Sequence[bytes], written: Sequence[_Row], *_: bool
     ) -> None:
         self.rows = {*cleared, *((key, None) for key in deleted), *written}
         self.rows = {row for row in self.rows if row[0] != META_KEY}

@@ -1,0 +1,231 @@
+"""Reads and writes the rows that are stored in place in an LMDB file, with or without blocks.
+
+Sorted runs may hold later changes to these rows, so other modules use ``lmdb_rows.py``.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Generator
+from typing import TypeVar, cast
+
+import lmdb
+
+from perdure.storage.blocks import (
+    BLOCK_VALUE_BYTES_MAX,
+    Block,
+    Row,
+    is_block,
+    pack,
+    unpack,
+    unpack_if_small,
+)
+from perdure.storage.readahead import Readahead
+
+LAYOUT_KEY = b"\0layout"
+"""Key of the entry that holds a file's ``Layout``. No row may have this key."""
+
+_NO_ROWS: Block = ((), ())
+
+T = TypeVar("T")
+
+
+class BlockReader:
+    """Unpacks a transaction's blocks into rows."""
+
+    def __init__(self, txn: "lmdb.Transaction[memoryview]", readahead: Readahead | None) -> None:
+        self._open_cursor = cursor_opener(txn, readahead)
+        self._cursor = self._open_cursor()  # for lookups; each scan has its own
+        self.scanned_count = 0  # entries visited by ``scan``, for progress reports
+
+    def get(self, key: bytes) -> bytes | None:
+        cursor = self._cursor
+        # Skip entries of another table. A new invocation's key sorts after the end of its table, so
+        # looking it up unpacks no block.
+        if not cursor.set_range(key) or (last := cursor.key())[0] != key[0]:
+            return None
+        value = cursor.value()
+        if not is_block(value):
+            return bytes(value) if last == key != LAYOUT_KEY else None
+        keys, values = unpack_if_small(value) or (unpack(value) if last == key else _NO_ROWS)
+        index = bisect_left(keys, key)
+        return values[index] if index < len(keys) and keys[index] == key else None
+
+    def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
+        """Calls ``read`` on a row's value and returns the result, or None if the row is missing.
+
+        A plain row isn't copied. A block is decompressed in full, to verify its checksum.
+        """
+        cursor = self._cursor
+        if cursor.set_range(key) and cursor.key() == key and not is_block(value := cursor.value()):
+            return read(value)
+        packed = self.get(key)
+        return None if packed is None else read(memoryview(packed))
+
+    def first_key(self, lower: bytes, upper: bytes) -> bytes | None:
+        """Returns the first key in ``[lower, upper)``, without decompressing a large value."""
+        cursor = self._cursor
+        if not cursor.set_range(lower) or (cursor.key() == LAYOUT_KEY and not cursor.next()):
+            return None
+        last = bytes(cursor.key())
+        if last[:1] >= upper:  # a later table
+            return None
+        keys = _block(cursor)[0] or (last,)
+        return next((key for key in keys if lower <= key < upper), None)
+
+    def scan(self, lower: bytes, upper: bytes) -> Generator[Row]:
+        """Yields the rows in ``[lower, upper)`` in ascending order."""
+        with self._open_cursor() as cursor:
+            has_entry = cursor.set_range(lower)
+            while has_entry:
+                last = bytes(cursor.key())
+                if last >= upper:
+                    # A block is keyed by its last row, so it may still start inside the range,
+                    # unless it belongs to a later table.
+                    if last[:1] < upper:
+                        yield from zip(*_within(_block(cursor), lower, upper), strict=True)
+                    return
+                value = cursor.value()
+                if is_block(value):
+                    keys, values = unpack_if_small(value) or unpack(value)
+                    start = bisect_left(keys, lower)
+                    yield from zip(keys[start:], values[start:], strict=True)
+                elif last != LAYOUT_KEY:
+                    yield last, bytes(value)
+                self.scanned_count += 1
+                has_entry = cursor.next()
+
+    def scan_back(self, lower: bytes, upper: bytes, *, has_values: bool) -> Generator[Row]:
+        """Like ``scan``, but in descending order. Without ``has_values``, values may be empty."""
+        with self._open_cursor() as cursor:
+            has_entry = cursor.set_range(upper) or cursor.last()
+            while has_entry and (last := bytes(cursor.key())) >= lower:
+                if last[:1] < upper and last != LAYOUT_KEY:
+                    value = cursor.value()
+                    is_packed = is_block(value)
+                    block = unpack_if_small(value) if is_packed else None
+                    if is_packed and block is None and has_values and last < upper:
+                        block = unpack(value)
+                    if block is not None:
+                        keys, values = _within(block, lower, upper)
+                        yield from zip(keys[::-1], values[::-1], strict=True)
+                    elif last < upper:
+                        yield last, bytes(value) if has_values else b""
+                has_entry = cursor.prev()
+
+
+def cursor_opener(
+    txn: "lmdb.Transaction[memoryview]", readahead: Readahead | None
+) -> "Callable[[], lmdb.Cursor[memoryview]]":
+    """Returns a function that opens a cursor, which asks for readahead if that may be off."""
+    if readahead is None or not readahead.may_be_off:
+        return txn.cursor
+    from perdure.storage.lmdb_cursors import ReadaheadCursor  # only needed on Linux
+
+    return lambda: cast("lmdb.Cursor[memoryview]", ReadaheadCursor(txn.cursor(), readahead))
+
+
+def clear_range(cursor: "lmdb.Cursor[memoryview]", lower: bytes, upper: bytes) -> list[bytes]:
+    """Deletes the LMDB entries whose rows all lie within ``[lower, upper)``.
+
+    An entry may be a block of several rows. Blocks that cross either bound are kept, and the keys
+    of their rows within the range are returned for the caller to delete.
+    """
+    keys: list[bytes] = []
+    has_entry = cursor.set_range(lower)
+    if has_entry and bytes(cursor.key()) < upper:
+        block = _block(cursor)
+        if block[0] and block[0][0] < lower:
+            keys += _within(block, lower, upper)[0]
+            has_entry = cursor.next()
+    while has_entry and (last := bytes(cursor.key())):  # empty after the last entry was deleted
+        if last >= upper:
+            if last[:1] < upper:
+                keys += _within(_block(cursor), lower, upper)[0]
+            break
+        has_entry = cursor.next() if last == LAYOUT_KEY else cursor.delete()
+    return keys
+
+
+def has_rows(cursor: "lmdb.Cursor[memoryview]") -> bool:
+    return cursor.first() and (cursor.key() != LAYOUT_KEY or cursor.next())
+
+
+def merge_changes(
+    txn: "lmdb.Transaction[memoryview]",
+    cursor: "lmdb.Cursor[memoryview]",
+    changes: dict[bytes, bytes | None],
+) -> None:
+    """Merges changed rows into the file's blocks, rewriting each affected block only once.
+
+    ``changes`` maps each key to its new value, or to None if the row is to be deleted.
+    """
+    changed, start = sorted(changes), 0
+    while start < len(changed):
+        last, block, upper = _find_entry(cursor, changed[start])
+        end = len(changed) if upper is None else bisect_left(changed, upper, start)
+        keys, values = list(block[0]), list(block[1])
+        is_changed = not keys
+        for key in changed[start:end]:
+            index, value = bisect_left(keys, key), changes[key]
+            if index < len(keys) and keys[index] == key:
+                del keys[index], values[index]
+                is_changed = True
+            if value is not None:
+                keys.insert(index, key)
+                values.insert(index, value)
+                is_changed = True
+        start = end
+        if is_changed:  # most deletions are of rows that were never flushed
+            if last is not None and keys[-1:] != [last]:  # otherwise it is overwritten in place
+                txn.delete(last)
+            cursor.putmulti(pack(keys, values))
+
+
+def _find_entry(
+    cursor: "lmdb.Cursor[memoryview]", key: bytes
+) -> tuple[bytes | None, Block, bytes | None]:
+    """Finds the LMDB entry that should hold the row with the given key.
+
+    Returns the entry's key (None if a new entry is needed), its existing rows, and the exclusive
+    upper bound of its key range.
+    """
+    if not key[0]:
+        return key, _NO_ROWS, key + b"\0"
+    upper = bytes([key[0] + 1]) if key[0] < 255 else None
+    has_next = cursor.set_range(key)
+    if has_next and (last := bytes(cursor.key()))[0] == key[0]:
+        block = _small_rows(cursor)
+        if block[0] or last == key:
+            return last, block, last + b"\0"
+        upper = last
+    # The row is at the end of its table or just before a large row, so try the previous entry.
+    has_previous = cursor.prev() if has_next else cursor.last()
+    if has_previous and cursor.key()[0] == key[0] and (block := _small_rows(cursor))[0]:
+        return bytes(cursor.key()), block, upper
+    return None, _NO_ROWS, upper
+
+
+def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
+    """Returns the LMDB entry at the cursor as a block of rows.
+
+    A plain row becomes a one-row block. A row that is too large to share a block is left out, so
+    that it isn't rewritten when its neighbours change.
+    """
+    value = cursor.value()
+    if is_block(value):
+        block = unpack_if_small(value)
+        return block if block and len(block[1][0]) <= BLOCK_VALUE_BYTES_MAX else _NO_ROWS
+    if len(value) > BLOCK_VALUE_BYTES_MAX:
+        return _NO_ROWS
+    return (bytes(cursor.key()),), (bytes(value),)
+
+
+def _block(cursor: "lmdb.Cursor[memoryview]") -> Block:
+    """Returns the rows of the block at the cursor, or none for a plain row or a large block."""
+    value = cursor.value()
+    return (unpack_if_small(value) or _NO_ROWS) if is_block(value) else _NO_ROWS
+
+
+def _within(block: Block, lower: bytes, upper: bytes) -> Block:
+    keys, values = block
+    start, end = bisect_left(keys, lower), bisect_left(keys, upper)
+    return keys[start:end], values[start:end]
