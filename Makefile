@@ -285,7 +285,8 @@ bench: install
 	$(BIN)/python -m bench $(if $(QUICK),--quick) $(BENCH)
 
 ## Compare perdure with Restate's server, with confidence intervals, and judge
-## the targets. Example: BENCH="--rounds 15"
+## the targets. Examples: BENCH="--only empty --rounds 15"
+## BENCH="--only full --stored 200000"
 bench-compare: install
 	$(BIN)/python -m bench.compare $(BENCH)
 

@@ -76,4 +76,16 @@ const counter = restate.object({
   },
 });
 
-restate.serve({ services: [bench, counter], port: Number(process.argv[2]) });
+// Only bench/compare/full_nodes.py calls this, and none of its workflows may expire during a run.
+const flow = restate.workflow({
+  name: "Flow",
+  handlers: {
+    run: async (ctx, count) => {
+      for (let number = 0; number < count; number++) await ctx.run("step", () => number);
+      return count;
+    },
+  },
+  options: { workflowRetention: { days: 1 }, journalRetention: { days: 1 } },
+});
+
+restate.serve({ services: [bench, counter, flow], port: Number(process.argv[2]) });

@@ -1,7 +1,8 @@
 """``python -m bench.compare``: compares perdure with Restate's server, and judges the targets.
 
 The systems take turns in short rounds, on this machine's disk and on a modelled cloud volume. Each
-ratio comes with its confidence interval. The exit code is 1 if a target is not met.
+ratio comes with its confidence interval. The servers are compared when they are empty, and again
+when they are full of workflows. The exit code is 1 if a target is not met.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from pathlib import Path
 
 from bench import report, sandbox
 from bench.compare import pages
+from bench.compare.full_nodes import FULL_SERVERS, measure_rounds
 from bench.compare.targets import list_targets
 from bench.compare.turns import SERVERS, SIZES, list_turns
 from bench.intervals import ROUNDS_MIN, Verdict
@@ -30,6 +32,8 @@ from bench.volume import device
 PUBLISHED_FIGURES = report.PUBLISHED / "comparison.json"
 PUBLISHED_TARGETS = ROOT / "bench" / "targets.md"
 """Targets are for contributors, so they are published outside the manual."""
+PUBLISHED_FULL_NODES = report.PUBLISHED / "full-nodes.json"
+PUBLISHED_PAGE = ROOT / "docs" / "benchmarks.md"
 _VOLUME = "The cloud volume"
 _MISSING = "missing.json"
 
@@ -39,14 +43,18 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that clean-up code runs
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if options.rejudge:
+        if PUBLISHED_FULL_NODES.exists():
+            _publish_full(report.read_figures(PUBLISHED_FULL_NODES))
         return _write(report.read_figures(PUBLISHED_FIGURES), PUBLISHED_FIGURES, PUBLISHED_TARGETS)
     if sandbox.is_inside():
         return _run(options, Path(sandbox.work_folder()))
-    missing = install_systems([*SERVERS, *(queue.name for queue in QUEUES)])
+    every_system = [*SERVERS, *(queue.name for queue in QUEUES)]
+    missing = install_systems(list(FULL_SERVERS) if options.only == "full" else every_system)
     with tempfile.TemporaryDirectory(prefix="bench-") as work, ExitStack() as stack:
         try:
             device.check_available()
-            stack.enter_context(device.loop_device(Path(work)))
+            for _ in FULL_SERVERS:
+                stack.enter_context(device.loop_device(Path(work)))
         except SystemUnavailable as reason:
             missing[_VOLUME] = str(reason)
             say(f"SKIPPED the cloud volume: {reason}")
@@ -62,22 +70,77 @@ def _parse() -> argparse.Namespace:
         "--rounds", type=int, default=SIZES.runs, help=f"at least {ROUNDS_MIN} for 95%% intervals"
     )
     parser.add_argument(
-        "--publish", action="store_true", help="replace the published figures and targets"
+        "--only", choices=("empty", "full"), help="compare only empty servers, or only full ones"
+    )
+    parser.add_argument(
+        "--stored",
+        type=int,
+        default=1_000_000,
+        help="the number of workflows in a full server (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--fill-minutes",
+        type=float,
+        default=30,
+        help="store fewer if filling Restate's server takes longer (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--publish",
+        action="store_true",
+        help="replace the published figures that this run measures",
     )
     parser.add_argument(
         "--rejudge",
         action="store_true",
-        help="judge the published figures again after a change to the targets, without measuring",
+        help="rewrite the verdicts and the section on full servers from the published figures",
     )
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.stored < 1 or options.rounds < 1:
+        parser.error("--stored and --rounds must be at least 1")
+    return options
 
 
 def _run(options: argparse.Namespace, work: Path) -> int:
     missing = json.loads((work / _MISSING).read_text())
+    folder = report.make_folder()
+    code = 0 if options.only == "full" else _compare_empty(options, missing, work, folder)
+    if options.only == "empty":
+        return code
+    if reasons := [missing[name] for name in (_VOLUME, *FULL_SERVERS) if name in missing]:
+        say(f"SKIPPED the full servers: {reasons[0]}")
+        return 1 if options.only else code
+    _compare_full(options, work, folder)
+    return code
+
+
+def _compare_full(options: argparse.Namespace, work: Path, folder: Path) -> None:
+    systems = list(FULL_SERVERS)
+    results = Results(describe_run(systems), replace(SIZES, runs=options.rounds), systems)
+    figures = folder / PUBLISHED_FULL_NODES.name
+    started = time.monotonic()
+    with closing(Generator()) as generator:
+        for _ in measure_rounds(
+            results, options.stored, options.fill_minutes * 60, work, generator
+        ):
+            results.about["took"] = f"{(time.monotonic() - started) / 60:.1f} minutes"
+            report.write_figures(results, figures)  # so that a failure loses one round at most
+    if options.publish:
+        _publish_full(results)
+    print(pages.format_full_nodes(results), end="")
+    _print_notes(results, figures)
+
+
+def _publish_full(results: Results) -> None:
+    report.write_figures(results, PUBLISHED_FULL_NODES)
+    PUBLISHED_PAGE.write_text(pages.replace_full_nodes(PUBLISHED_PAGE.read_text(), results))
+
+
+def _compare_empty(
+    options: argparse.Namespace, missing: dict[str, str], work: Path, folder: Path
+) -> int:
     systems = [name for name in SERVERS if name not in missing]
     sizes = replace(SIZES, runs=options.rounds)
     results = Results(describe_run(systems), sizes, systems, missing=missing)
-    folder = report.make_folder()
     figures = folder / PUBLISHED_FIGURES.name
     started = time.monotonic()
     with closing(Generator()) as generator:
@@ -98,12 +161,16 @@ def _write(results: Results, figures: Path, targets: Path) -> int:
     targets.write_text(pages.format_targets(results))
     formats = (pages.format_headline, pages.format_details, pages.format_typescript)
     print(*(each(results) for each in formats), targets.read_text(), sep="\n\n")
+    _print_notes(results, figures)
+    return int(any(target.verdict is Verdict.NOT_MET for target in list_targets(results)))
+
+
+def _print_notes(results: Results, figures: Path) -> None:
     if results.sizes.runs < ROUNDS_MIN:
         print(f"With fewer than {ROUNDS_MIN} rounds, the intervals are only the rounds' ranges.")
     for name, reason in results.missing.items():
         print(f"{name} was not measured: {reason}")
     print(f"The figures of each round are in {figures}")
-    return int(any(target.verdict is Verdict.NOT_MET for target in list_targets(results)))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,11 @@
 """Formats the comparison as Markdown tables."""
 
+import re
+import textwrap
 from collections.abc import Iterator, Sequence
 from statistics import median
 
+from bench.compare.full_nodes import CACHED, COLD, LOAD_WORKFLOWS, STORED
 from bench.compare.targets import CROWD_RATE, list_targets
 from bench.compare.turns import CROWD, on_volume
 from bench.intervals import estimate_median
@@ -32,6 +35,32 @@ _PYTHON = {
     "perdure-up": "perdure with its own SDK",
 }
 _TYPESCRIPT = {"reference-ts": "Restate's server", "perdure-ts": "perdure"}
+_FULL_NODE_ROWS = (
+    ("Workflows, {cache}, per second", "workflows, /s"),
+    ("99th percentile, {cache}, ms", "p99, ms"),
+    ("Disk reads per workflow, {cache}", "reads"),
+    ("Disk writes per workflow, {cache}", "writes"),
+)
+FULL_NODES_HEADING = "## With stored workflows"
+_AFTER_FULL_NODES = "## Task queues"
+_FULL_NODES_TEXT = """\
+These figures come from `make bench-compare BENCH="--only full --stored {option} --rounds {rounds}"`
+with release {release} and Restate's server {restate}, on {machine}. Each server stored
+**{stored} finished workflows** before the first round.
+
+Both servers use the TypeScript SDK, and each has its own modelled cloud volume. They are filled
+through their ingress with the volume's limits turned off. Every workflow has a random key and three
+steps, and none expires during the run. The servers then take turns. In each turn, one server
+restarts with its files evicted from the page cache, and {clients} clients run {load:,} more
+workflows over raw HTTP, which gradually warm the cache. For the cached rows, the benchmark then
+reads all of the files, verifies the stored count with a SQL query, and repeats the load.
+
+{table}
+
+Reads and writes are the kernel's counts for the volume, until just over a second after each load.
+The loads are too short to include all deferred work, such as compaction.
+"""
+_PAGE_COLUMNS = 150
 
 _Row = tuple[str, str, bool]
 """A row's title, its figure, and whether it was measured on the cloud volume."""
@@ -50,6 +79,41 @@ def format_details(results: Results) -> str:
 
 def format_typescript(results: Results) -> str:
     return _format_table(results, _TYPESCRIPT, list(_on_both_disks(_HEADLINE_LOADS)))
+
+
+def format_full_nodes(results: Results) -> str:
+    """Returns the section about servers with stored workflows, including its method."""
+    rows = [
+        (what.format(cache=cache), f"{cache}: {figure}", False)
+        for cache in (CACHED, COLD)
+        for what, figure in _FULL_NODE_ROWS
+    ]
+    *_, processor, cores = results.about["machine"].split(", ")
+    text = _FULL_NODES_TEXT.format(
+        stored=results.about[STORED],
+        option=results.about[STORED].replace(",", ""),
+        rounds=results.sizes.runs,
+        release=results.about["perdure"].split()[0],
+        restate=results.about["Restate's server"],
+        machine=f"{cores} ({processor})",
+        clients=CROWD,
+        load=LOAD_WORKFLOWS,
+        table=_format_table(results, _TYPESCRIPT, rows),
+    )
+    blocks = [
+        block
+        if block.startswith("|")
+        else textwrap.fill(block, _PAGE_COLUMNS, break_on_hyphens=False)
+        for block in text.split("\n\n")
+    ]
+    return "\n\n".join([FULL_NODES_HEADING, *blocks]) + "\n\n"
+
+
+def replace_full_nodes(page: str, results: Results) -> str:
+    """Returns the benchmarks page with the section of ``format_full_nodes`` added or replaced."""
+    section = rf"^{FULL_NODES_HEADING}\n.*?(?=^## )|^(?={_AFTER_FULL_NODES}\n)"
+    before, after = re.split(section, page, maxsplit=1, flags=re.MULTILINE | re.DOTALL)
+    return before + format_full_nodes(results) + after
 
 
 def format_targets(results: Results) -> str:
@@ -94,7 +158,9 @@ def _format_table(results: Results, titles: dict[str, str], rows: list[_Row]) ->
         for system in systems:
             ratio = format_ratio(results.ratios(figure, system, baseline))
             cells += [_format_median(results.values(system, figure))]
-            cells += ["" if figure == _PROCESSES[1] else ratio]
+            # Leaving out the rounds in which the baseline is zero would bias the ratio.
+            has_ratio = figure != _PROCESSES[1] and all(results.values(baseline, figure))
+            cells += [ratio if has_ratio else ""]
         lines.append(cells)
     return "\n".join(map(format_row, lines))
 

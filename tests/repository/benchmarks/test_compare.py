@@ -2,7 +2,8 @@
 
 import pytest
 from bench.compare import pages
-from bench.compare.__main__ import PUBLISHED_FIGURES
+from bench.compare.__main__ import PUBLISHED_FIGURES, PUBLISHED_FULL_NODES, PUBLISHED_PAGE
+from bench.compare.full_nodes import CACHED, COLD, FULL_SERVERS, STORED
 from bench.compare.targets import CROWD_RATE, list_targets
 from bench.compare.turns import SIZES, list_turns, on_volume
 from bench.report import read_figures
@@ -17,6 +18,12 @@ def _results(key, rounds_by_system):
     for system, rounds in rounds_by_system.items():
         for number, value in enumerate(rounds):
             results.add(system, number, {key: value})
+    return results
+
+
+def _full_results(stored, key, reference, perdure):
+    results = _results(key, dict(zip(FULL_SERVERS, (reference, perdure), strict=True)))
+    results.about = read_figures(PUBLISHED_FIGURES).about | {STORED: stored}
     return results
 
 
@@ -77,3 +84,32 @@ def test_bulk_enqueue_is_compared_with_each_measured_queue():
 )
 def test_published_tables_match_the_published_figures(page, format_table):
     assert format_table(read_figures(PUBLISHED_FIGURES)) in (ROOT / page).read_text()
+
+
+def test_section_on_full_servers_states_how_many_workflows_were_stored():
+    results = _full_results("150,000", f"{COLD}: workflows, /s", [100, 200], [200, 600])
+    section = pages.format_full_nodes(results)
+    assert "150,000 finished workflows" in " ".join(section.split())
+    assert "--stored 150000 " in section
+    assert "| Workflows, cold cache, per second | 150 | 400 | 2.50 (2.00 to 3.00) |" in section
+
+
+def test_a_count_has_no_ratio_if_the_reference_had_none_in_a_round():
+    results = _full_results("10", f"{CACHED}: reads", [0, 1, 1], [2, 2, 2])
+    assert "| Disk reads per workflow, cached | 1 | 2 |  |" in pages.format_full_nodes(results)
+
+
+def test_publishing_full_servers_changes_only_their_section():
+    page = "# Performance\n\n## Before\n\nText.\n\n{}## Task queues\n\nText.\n\n## After\n"
+    published = page.format("")
+    for stored in ("10", "20"):
+        results = _full_results(stored, f"{COLD}: writes", [1], [2])
+        published = pages.replace_full_nodes(published, results)
+        assert published == page.format(pages.format_full_nodes(results))
+
+
+def test_published_section_on_full_servers_matches_the_published_figures():
+    page = PUBLISHED_PAGE.read_text()
+    assert (pages.FULL_NODES_HEADING in page) == PUBLISHED_FULL_NODES.exists()
+    if PUBLISHED_FULL_NODES.exists():
+        assert pages.replace_full_nodes(page, read_figures(PUBLISHED_FULL_NODES)) == page
