@@ -18,7 +18,13 @@ from perdure.storage.blocks import BLOCK_MAGIC, is_block, unpack
 from perdure.storage.bloom import build_filter, hash_key, read_filter
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_files import read_rows
-from perdure.storage.lmdb_runs import BUFFERED_TABLES, DIRECTORY_KEY, RUNS_TABLE
+from perdure.storage.lmdb_runs import (
+    BUFFERED_TABLES,
+    DIRECTORY_KEY,
+    RUNS_TABLE,
+    RunReader,
+    read_directory,
+)
 from perdure.storage.lmdb_store import LmdbStore
 
 EVERYTHING = (b"", b"\xff")
@@ -211,7 +217,10 @@ def test_runs_stay_bounded_whatever_the_size_of_the_rows(store: LmdbStore, monke
     monkeypatch.setattr(lmdb_draining, "WEIGHT_PER_LEAF_PAGE", 400)
     for number in range(150):
         _flush(store, _rows([number], bytes(50_000 if number % 3 else 1)))
-        assert sum(run.weight for run in directory_of(store).runs) <= 2 * 400
+        with store._env.begin(buffers=True) as txn:
+            runs = read_directory(txn).runs
+            changes = list(RunReader(txn.cursor(), runs).scan()) if runs else []
+        assert sum(len(value) for _, value in changes) <= 2 * 400 * 1024
 
 
 def test_first_key_does_not_walk_past_many_deletions(store: LmdbStore, monkeypatch) -> None:
