@@ -10,8 +10,8 @@ from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_store import LmdbStore
 
 
-def open_store(folder: Path, partition: int) -> PartitionStore:
-    env = LmdbStore(folder)
+def open_store(folder: Path, partition: int, *, syncs: bool = True) -> PartitionStore:
+    env = LmdbStore(folder, syncs=syncs)
     raw = env.get(META_KEY)
     assert raw is not None, "the node has written its tables"
     meta = msgspec.msgpack.decode(raw, type=Meta)

@@ -2,6 +2,7 @@
 
 The volume takes 1 ms per operation, and allows 3,000 operations and 125 MB a second. Prints a
 Markdown table, and progress to standard error. The exit code is 1 if a measurement fails.
+The subcommand ``random-keys`` has its own parts and options: see ``random-keys --help``.
 """
 
 import argparse
@@ -30,6 +31,7 @@ from bench.volume import (
     restores,
     retained_log,
 )
+from bench.volume.random_keys import command as random_keys
 from bench.volume.rows import Row, format_table
 from bench.volume.run import FullNode, Run
 
@@ -56,9 +58,11 @@ _VOLUMES_MAX = 4
 
 
 def main() -> int:
-    options = _parse()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that clean-up code runs
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
+    if sys.argv[1:2] == [random_keys.NAME]:
+        return random_keys.main(sys.argv[2:])
+    options = _parse()
     if sandbox.is_inside():
         return _measure(options, Path(sandbox.work_folder()))
     try:

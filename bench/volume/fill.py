@@ -78,11 +78,16 @@ def main() -> None:
         ends = list(fill())
         if plan.partitions > options.processes:  # The first partitions have fallen behind.
             ends = list(fill())
-    asyncio.run(_restart_log(node, ends))
+    continue_log(folder, ends)
     os.sync()
     lock.release()
     size = tables_bytes(folder)
     say(f"{folder.name}: {size / 1e6:,.0f} MB, or {size / plan.stored:,.0f} bytes per invocation")
+
+
+def continue_log(folder: Path, last_lsns: list[int]) -> None:
+    """Lets a stopped node start on tables that were written without its log."""
+    asyncio.run(_restart_log(node_folder(folder), last_lsns))
 
 
 def read_plan(folder: Path) -> Plan:

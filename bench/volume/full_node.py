@@ -36,7 +36,7 @@ _CACHE_BYTES = 49_000_000
 _AGED_PERIODS = 2
 _TURNOVER_SECONDS = 0.01 * STORED / _CALLS_PER_S
 _EMPTY_CALLS_PER_S = 100
-_SETS_ON_REQUEST = ("interval=never", "log-interval=never", "records=unlimited")
+SETS_ON_REQUEST = ("interval=never", "log-interval=never", "records=unlimited")
 _SET_SECONDS_MAX = 600
 # The rows that `_Node.read_counters` reports, in order.
 _PER_CALL = (
@@ -61,7 +61,7 @@ class _Node(Program):
     """A node whose log has a volume of its own, and which takes sets only on request."""
 
     def __init__(self, tables: Volume, log: Volume, cache: PageCache, backup: Path) -> None:
-        settings = (f"destination=file://{backup}", *_SETS_ON_REQUEST)
+        settings = (f"destination=file://{backup}", *SETS_ON_REQUEST)
         super().__init__(tables.path, PROGRAM, [f"snapshots.{each}" for each in settings])
         self.tables, self.log, self.cache, self.backup = tables, log, cache, backup
 

@@ -71,9 +71,9 @@ class History:
         outcome = self._apply(ends_at_ms, effects)
         assert isinstance(outcome, Recorded), outcome
 
-    def expire(self, now_ms: int) -> None:
-        """Fires the retention timers that are due, as a leader does."""
-        lower, upper = b"", (now_ms + 1).to_bytes(8)
+    def expire(self, now_ms: int, due_ms: int = 0) -> None:
+        """Fires the retention timers that are due, as a leader does, or all up to ``due_ms``."""
+        lower, upper = b"", (max(now_ms, due_ms) + 1).to_bytes(8)
         while True:
             rows = self._store.expiries.scan(lower, TIMERS_PER_RECORD_MAX)
             if not (due := [key for key, _ in rows if key < upper]):

@@ -17,6 +17,7 @@ from bench.volume.device import Volume, mount_volume
 
 PROGRAM = ROOT / "bench" / "apps" / "volume_app.py"
 DEADLINE_SECONDS = 120.0
+S = TypeVar("S")
 T = TypeVar("T")
 
 
@@ -97,9 +98,9 @@ def make_program(checkout: Path, folder: Path) -> Program:
     return program
 
 
-def take_turns(sides: Sequence[Side], rounds: int, measure: Callable[[Side], T]) -> list[list[T]]:
+def take_turns(sides: Sequence[S], rounds: int, measure: Callable[[S], T]) -> list[list[T]]:
     """Returns each side's results. The order alternates, to cancel out drift in the machine."""
-    results: dict[Side, list[T]] = {side: [] for side in sides}
+    results: dict[S, list[T]] = {side: [] for side in sides}
     for number in range(rounds):
         for side in reversed(sides) if number % 2 else sides:
             results[side].append(measure(side))

@@ -1,0 +1,1 @@
+"""What calls with random keys cost a full node, and what its sorted runs cost everything else."""
