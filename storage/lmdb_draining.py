@@ -7,8 +7,6 @@ into them in key order, a slice with each commit.
 Merging and draining change no row's value, so any commit may do any amount of either.
 """
 
-from collections.abc import Iterable
-
 import lmdb
 
 from perdure.storage.lmdb_blocks import merge_changes
@@ -41,9 +39,9 @@ _MERGED_WEIGHT_MAX = 1 << 15  # limits a commit's duration and memory
 Changes = dict[bytes, bytes | None]
 
 
-def weigh(values: Iterable[bytes | None]) -> int:
-    """Counts changes, and counts each one again for every KiB of its value."""
-    return sum([1 + len(value) // 1024 if value else 1 for value in values])
+def weigh(value: bytes | None) -> int:
+    """Counts a change once, and again for every KiB of its value."""
+    return 1 + len(value) // 1024 if value else 1
 
 
 def divert_to_run(
@@ -62,7 +60,7 @@ def divert_to_run(
     diverted = {key: changes.pop(key) for key in list(changes) if key[0] in BUFFERED_TABLES}
     if not diverted:
         return
-    weight = weigh(diverted.values())
+    weight = sum(map(weigh, diverted.values()))
     _add_run(cursor, directory, diverted, weight)
     runs, weight_max = directory.runs, min(leaf_pages * WEIGHT_PER_LEAF_PAGE, _WEIGHT_MAX)
     is_due = sum(run.weight for run in runs) > weight_max or len(runs) > _RUNS_MAX
@@ -96,7 +94,7 @@ def _add_run(
             start = index
     if merged := runs[start:]:
         changes = dict(RunReader(cursor, merged).scan()) | changes
-        weight = weigh(changes.values())
+        weight = sum(map(weigh, changes.values()))
         delete_runs(cursor, merged)
     write_run(cursor, number, changes)
     runs[start:] = [Run(number, weight)]
@@ -115,7 +113,7 @@ def _drain_slice(
             directory.drained = key
             break
         changes[key] = value
-        weight -= weigh([value])
+        weight -= weigh(value)
     else:
         delete_runs(cursor, runs)
         del directory.runs[: directory.draining]

@@ -25,7 +25,7 @@ RUNS_TABLE = 78
 BUFFERED_TABLES = b"\x01\x13"
 """The numbers of ``invocations`` and ``targets``, whose changes go into runs."""
 
-_FILTERED_TABLE = 1  # `targets` is only ever scanned.
+_FILTERED_TABLE = 1  # `targets` is read by range, which a filter can't help with.
 _AFTER_KEYS = b"\xff"
 _FILTER, _INDEX, _FIRST_CHUNK = range(3)  # the parts of a run
 # A chunk fits in one page even if it doesn't compress. MessagePack adds up to five bytes per row.
@@ -83,13 +83,13 @@ class RunReader:
 
     def find(self, key: bytes) -> Change | None:
         """Returns the newest change to a key, or None if no run has one."""
-        position, mask = hash_key(key) if key[0] == _FILTERED_TABLE else (0, 0)
+        if key[0] != _FILTERED_TABLE:
+            return _find(self._span_at(key, is_back=False), key)
+        position, mask = hash_key(key)
         for words, count, run in self._filters or self.load_filters():
-            if words[position % count] & mask == mask:
-                _, _, keys, values = run.span_at(key, is_back=False)
-                index = bisect_left(keys, key)
-                if index < len(keys) and keys[index] == key:
-                    return key, values[index]
+            may_have_key = words[position % count] & mask == mask
+            if may_have_key and (change := _find(run.span_at(key, is_back=False), key)):
+                return change
         return None
 
     def load_filters(self) -> "list[tuple[Sequence[int], int, _StoredRun]]":
@@ -202,6 +202,12 @@ def _split(keys: Sequence[bytes], values: Sequence[bytes | None]) -> Iterator[sl
             start, size = index, 0
         size += row_bytes
     yield slice(start, len(keys))
+
+
+def _find(span: _Span, key: bytes) -> Change | None:
+    _, _, keys, values = span
+    index = bisect_left(keys, key)
+    return (key, values[index]) if index < len(keys) and keys[index] == key else None
 
 
 def _covers(span: _Span, key: bytes, is_back: bool) -> bool:
