@@ -29,7 +29,8 @@ WEIGHT_PER_LEAF_PAGE = 4
 _WEIGHT_MAX = 1 << 18
 _RUNS_MAX = 32
 # A commit drains a multiple of the weight that it adds, so a drain ends before the next is due.
-_DRAIN_SPEED = 3
+# A higher speed would take more CPU time from calls while the drain lasts.
+_DRAIN_SPEED = 2
 SLICE_WEIGHT_MIN = 64
 # A merge must replace many runs with a much larger one, or the same rows would be copied too often.
 _RUNS_PER_MERGE = 6

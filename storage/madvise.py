@@ -36,6 +36,8 @@ def find_mappings(path: Path) -> list[Mapping]:
     mappings = []
     with Path("/proc/self/maps").open(encoding="utf-8", errors="surrogateescape") as lines:
         for line in lines:
+            if name not in line:  # Libraries add hundreds of lines, which are slow to split.
+                continue
             fields = line.rstrip("\n").split(maxsplit=5)
             # Other kinds of mappings would lose their content when their pages are released.
             if len(fields) == 6 and fields[5] == name and fields[1] == _SHARED_READ_ONLY:
