@@ -21,6 +21,7 @@ from bench.volume.run import Side, make_program, take_turns
 _PATH = "/Flow/{random}/run"
 _CALLERS = 200
 _CALLS_PER_S = 150
+_COLD_SECONDS = 8  # The cache warms up during a turn, so the ratio rises with its length.
 _STATES = {State.DRAINING: "started in a drain", State.BETWEEN_DRAINS: "started between drains"}
 
 
@@ -59,11 +60,12 @@ def list_tables(stored: int) -> list[Tables]:
 
 def measure_server(run: Comparison) -> Iterator[Row]:
     def measure(side: Side) -> tuple[_Turn, _Turn]:
-        with cached_tables(side.volume.path):
-            paced = side.paced(_PATH, b"3", _CALLS_PER_S, run.size(5, 1))
-            return _take_turn(run, side, _busy_load(run, side, 3)), _take_turn(run, side, paced)
+        paced = side.paced(_PATH, b"3", _CALLS_PER_S, run.size(5, 1))
+        return _take_turn(run, side, _busy_load(run, side, 3)), _take_turn(run, side, paced)
 
-    with _start_nodes(run, run.stored) as sides:
+    with _start_nodes(run, run.stored) as sides, ExitStack() as locks:
+        for side in sides:  # Reading them back before each turn would disturb the full nodes.
+            locks.enter_context(cached_tables(side.volume.path))
         turns = take_turns(sides, run.count_rounds(), measure)
     busy, paced = ([[each[load] for each in side] for side in turns] for load in (0, 1))
     yield from _make_rows(_BUSY, busy)
@@ -77,9 +79,9 @@ def measure_cold(run: Comparison) -> Iterator[Row]:
     def measure(side: Side) -> _Turn:
         if side is sides[0]:  # A new node would have nothing to read.
             with cached_tables(side.volume.path):
-                return _take_turn(run, side, _busy_load(run, side, 3))
+                return _take_turn(run, side, _busy_load(run, side, _COLD_SECONDS))
         evict_tables(side.volume.path, side.system.measured[0].pid)
-        return _take_turn(run, side, _busy_load(run, side, 3))
+        return _take_turn(run, side, _busy_load(run, side, _COLD_SECONDS))
 
     with _start_nodes(run, run.fewer_stored) as sides:
         turns = take_turns(sides, run.count_rounds(9), measure)
