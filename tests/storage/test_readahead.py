@@ -12,8 +12,9 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
+from tests.support.sorted_runs import directory_of
 
-from perdure.storage import lmdb_store, madvise
+from perdure.storage import lmdb_draining, lmdb_store, madvise
 from perdure.storage.lmdb_cursors import LONG_SCAN_STEPS
 from perdure.storage.lmdb_store import LMDB_COMMITS_PER_RELEASE, LMDB_REOPEN_ROWS, LmdbStore
 from perdure.storage.madvise import release_mapped_pages
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux gets
 _ROWS = [(b"\1%06d" % number, Random(number).randbytes(1100)) for number in range(3000)]
 _LARGE_KEY, _LARGE_VALUE = b"\2large", Random(0).randbytes(1_000_000)
 _TREE_PAGES = 4  # the path from the root to a leaf, and a meta page
+_FIRST_LOOKUP_PAGES = 3 * _TREE_PAGES  # A new reader also looks for sorted runs, in two places.
 
 
 class Reads(NamedTuple):
@@ -36,6 +38,7 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LmdbStore
     with closing(LmdbStore(tmp_path)) as store:
         store.commit([], [], [*_ROWS, (_LARGE_KEY, _LARGE_VALUE)], may_pack=True)
         store.refresh()
+        store.get(b"\1")  # Only a reader's first lookup checks for sorted runs.
         yield store
 
 
@@ -87,13 +90,24 @@ def test_small_lookup_reads_only_its_path_through_the_tree(store: LmdbStore, col
     key, value = _ROWS[1500]
     assert 0 < cold(lambda: store.get(key)).pages <= _TREE_PAGES
     assert cold(lambda: store.get(key + b"missing")).pages <= _TREE_PAGES
-    assert cold(lambda: store.peek(key, bytes)).pages <= _TREE_PAGES
+    assert cold(lambda: store.peek(key, bytes)).pages <= _FIRST_LOOKUP_PAGES
     assert cold(lambda: store.first_key(key, b"\2")).pages <= _TREE_PAGES
     assert store.get(key) == store.peek(key, bytes) == value
 
 
 def test_short_scan_reads_only_its_pages(store: LmdbStore, cold) -> None:
     assert cold(lambda: list(store.scan(_ROWS[1500][0], _ROWS[1506][0]))).pages <= _TREE_PAGES + 4
+
+
+def test_lookup_reads_only_the_run_that_has_its_key(store: LmdbStore, cold, monkeypatch) -> None:
+    monkeypatch.setattr(lmdb_draining, "WEIGHT_PER_LEAF_PAGE", 1000)
+    for number in range(5):
+        store.commit([], [], _ROWS[number:1000:5], may_pack=True, may_start_runs=True)
+    store.refresh()
+    assert len(directory_of(store).runs) == 5
+    store.get(b"\1")  # loads the filters
+    assert 0 < cold(lambda: store.get(_ROWS[500][0])).pages <= 2 * _TREE_PAGES  # index and chunk
+    assert cold(lambda: store.get(_ROWS[1500][0])).pages <= _TREE_PAGES
 
 
 def test_small_commit_reads_only_the_pages_that_it_changes(store: LmdbStore, cold) -> None:
@@ -222,4 +236,4 @@ def test_pages_are_released_with_readahead_on_so_that_linux_counts_their_use(
         store.commit([], [], [row])
         store.refresh()
     assert settings == [True]
-    assert cold(lambda: store.get(_ROWS[1500][0])).pages <= _TREE_PAGES
+    assert cold(lambda: store.get(_ROWS[1500][0])).pages <= _FIRST_LOOKUP_PAGES
