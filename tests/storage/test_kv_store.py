@@ -20,6 +20,7 @@ from perdure.core.limits import LMDB_KEY_BYTES_MAX
 from perdure.storage import lmdb_lock
 from perdure.storage.kv_store import KeyValueStore, MapFull, Snapshot
 from perdure.storage.lmdb_files import read_rows
+from perdure.storage.lmdb_runs import RUNS_TABLE
 from perdure.storage.lmdb_store import LMDB_COMMITS_PER_RELEASE, LMDB_REOPEN_ROWS, LmdbStore
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.memory import MemoryStore, MemoryTables
@@ -205,7 +206,7 @@ def test_commit_into_full_map_writes_nothing(small: KeyValueStore) -> None:
 
 
 Batch = tuple[list[tuple[bytes, bytes]], list[bytes], dict[bytes, bytes]]
-KEYS = st.binary(min_size=1, max_size=3)
+KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[0] != RUNS_TABLE)
 BATCHES = st.lists(
     st.tuples(
         st.lists(st.tuples(KEYS, KEYS), max_size=2),
