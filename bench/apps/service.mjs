@@ -19,13 +19,15 @@ function report(isReset) {
   };
 }
 
+async function steps(ctx, count) {
+  for (let number = 0; number < count; number++) await ctx.run("step", () => number);
+  return count;
+}
+
 const bench = restate.service({
   name: "Bench",
   handlers: {
-    steps: async (ctx, count) => {
-      for (let number = 0; number < count; number++) await ctx.run("step", () => number);
-      return count;
-    },
+    steps,
     echo: async (ctx, payload) => ctx.run("step", () => payload),
     fan: async (ctx, count) => {
       const calls = [];
@@ -79,12 +81,7 @@ const counter = restate.object({
 // Only bench/compare/full_nodes.py calls this, and none of its workflows may expire during a run.
 const flow = restate.workflow({
   name: "Flow",
-  handlers: {
-    run: async (ctx, count) => {
-      for (let number = 0; number < count; number++) await ctx.run("step", () => number);
-      return count;
-    },
-  },
+  handlers: { run: steps },
   options: { workflowRetention: { days: 1 }, journalRetention: { days: 1 } },
 });
 

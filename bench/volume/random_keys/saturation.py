@@ -1,6 +1,6 @@
 """The rate of calls that exhausts a cloud volume, on a full node whose invocations expire.
 
-The calls are those of the example in ``docs/capacity.md``, and a stored workflow expires for each.
+It sends the calls from the example in ``docs/capacity.md``. One stored workflow expires per call.
 Every rate starts with the same tables, at the start of a drain, when a call writes the most.
 """
 
