@@ -180,3 +180,18 @@ def test_killing_a_loop_leaves_the_batch_inputs_of_its_earlier_runs() -> None:
     inputs = harness.partitions[0].store.coalesced_inputs.scan(ids[0])
     assert [item.value for _, item in inputs] == [b"0", b"1"]
     harness.check()
+
+
+@pytest.mark.parametrize(
+    ("cut", "expected"), [(3, InvocationOutcome.FAILED), (4, InvocationOutcome.CANCELLED)]
+)
+def test_rerun_that_keeps_part_of_the_cleanup_still_ends_as_cancelled(cut, expected):
+    """Nobody cancels either rerun, so without the cleanup the same error must be a child's."""
+    harness = upgraded()
+    id = harness.invoke()
+    harness.effects(id, e.run(1))
+    harness.operate(Cancel, id)
+    harness.end(id, e.run(2), e.run(3), GIVES_IN)
+    again, _ = rerun(harness, id, cut)
+    harness.end(again, GIVES_IN)
+    assert outcome(harness, again) is expected

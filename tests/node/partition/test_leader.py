@@ -112,6 +112,35 @@ def test_inbound_message_is_rejected_after_a_term_and_during_a_handover(
     run(1, work)
 
 
+def test_repeated_message_is_acknowledged_but_not_appended_again() -> None:
+    """The source keeps a message, and sends it again, until it receives an acknowledgement."""
+    message = Outgoing(0, encode_command(Kill(make_invocation_id(0, 1))))
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local, acknowledged = life.host.partitions[0], []
+        local.leader._route_applied = lambda *ack: acknowledged.append(ack)
+        await asyncio.sleep(1)
+        before = local.processor.store.applied_lsn
+
+        local.processor.pause()
+        assert [local.leader.receive(1, 1, message) for _ in range(2)] == [0, 0]
+        await asyncio.sleep(1)
+        assert acknowledged == [], "the message hasn't been applied yet"
+        local.processor.resume()
+        await asyncio.sleep(1)
+        assert acknowledged == [(0, 1, 1)]
+
+        assert local.leader.receive(1, 1, message) == 0
+        await asyncio.sleep(1)
+        assert acknowledged == [(0, 1, 1)] * 2
+        assert local.processor.store.applied_lsn == before + 1
+        await life.host.close()
+
+    run(1, work)
+
+
 def test_only_the_leader_skips_lost_messages() -> None:
     """Each gap ends in a new era, which shows that the source has lost records."""
 
