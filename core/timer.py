@@ -27,10 +27,6 @@ class Timer:
         """Calls ``callback(*args)`` after ``delay_s`` seconds."""
         self._replace(asyncio.get_running_loop().call_later(delay_s, self._fire, callback, args))
 
-    def start_at(self, when: float, callback: Callable[[*Ts], object], *args: *Ts) -> None:
-        """Calls ``callback(*args)`` when the event loop's clock reaches ``when``."""
-        self._replace(asyncio.get_running_loop().call_at(when, self._fire, callback, args))
-
     def start_soon(self, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Calls ``callback(*args)`` in the next iteration of the event loop."""
         self._replace(asyncio.get_running_loop().call_soon(self._fire, callback, args))

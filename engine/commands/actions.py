@@ -172,17 +172,6 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
     previous_time_ms: int = 0
 
 
-class WorkflowDropped(msgspec.Struct, frozen=True):
-    """Tells the leader that a completed workflow's state was deleted.
-
-    The leader then proposes a command to clear the state, because replicas on an older release may
-    have kept it. This action is emitted only before apply version ``ALL_DROP_WORKFLOWS``.
-    """
-
-    service: str
-    key: str
-
-
 class ScheduleDue(msgspec.Struct, frozen=True):
     """Tells the leader when a schedule is next due.
 
@@ -273,7 +262,6 @@ Action = (
     | ScanLostCalls
     | ScanPools
     | LeaderAnnounced
-    | WorkflowDropped
     | StreamChanged
     | ForkDecided
     | ScheduleDue

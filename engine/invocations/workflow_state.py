@@ -18,8 +18,8 @@ from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import OperatorResult, WorkflowDropped
-from perdure.engine.commands.apply_version import ALL_DROP_WORKFLOWS, PROMISE_POSITIONS
+from perdure.engine.commands.actions import OperatorResult
+from perdure.engine.commands.apply_version import PROMISE_POSITIONS
 from perdure.engine.commands.commands import CompletePromise
 from perdure.engine.invocations.transition_types import (
     ContinueHandover,
@@ -129,8 +129,6 @@ def drop_unless_retained(end: Termination) -> None:
     elif end.is_removed:
         return  # its promises are kept for the next start
     drop_workflow(context, end.id, end.spec)
-    if context.store.apply_version < ALL_DROP_WORKFLOWS:
-        context.actions.append(WorkflowDropped(target.service, target.key or ""))
 
 
 def delete(removal: Removal) -> None:

@@ -7,7 +7,6 @@ unfinished work by scanning the tables.
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -38,7 +37,6 @@ from perdure.engine.commands.actions import (
     SetTimer,
     StartAttempt,
     StartDecided,
-    WorkflowDropped,
 )
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
@@ -51,7 +49,6 @@ from perdure.engine.commands.commands import (
     Effects,
     FireTimers,
     Invoke,
-    PatchState,
     RaiseApplyVersion,
     SkipMessages,
     TrimOutbox,
@@ -460,8 +457,6 @@ class Leader:
                     self._undecided.decide(action.id, action.refusal)
                 case ArchiveFull():
                     self._report_refusal(action)
-                case WorkflowDropped():
-                    self._drop_workflow(action)
                 case StreamChanged() | ForkDecided():
                     self.streams.act(action)
                 case _:
@@ -487,19 +482,6 @@ class Leader:
             waiter(result)
         self._undecided.end(id, result)
         self.streams.ended(id)
-
-    def _drop_workflow(self, dropped: WorkflowDropped) -> None:
-        """Proposes a command that explicitly clears a deleted workflow's state.
-
-        This release deletes the state along with the run, but replicas on an older release don't.
-        If the workflow runs again, the new state is safe, because the new run's effects follow this
-        command in the log.
-        """
-        clear = PatchState(
-            dropped.service, dropped.key, is_locked_by_handlers=False, version=None, entries=()
-        )
-        with suppress(PerdureError):
-            self._propose_own(clear)
 
     def stop_accepting(self) -> None:
         """Starts rejecting new commands before a handover, so callers retry on the next leader.

@@ -84,11 +84,6 @@ class ReplayResult(msgspec.Struct, frozen=True):
     older_code: str = ""
 
 
-async def check_replay(app: BaseApp, recording: Recording) -> ReplayProblem | None:
-    """Replays a journal, and returns the problem found, or None if ``app`` is compatible."""
-    return (await replay(app, recording)).problem
-
-
 async def replay(app: BaseApp, recording: Recording, *, is_isolated: bool = False) -> ReplayResult:
     """Checks whether an application's code can replay a journal.
 

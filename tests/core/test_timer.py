@@ -12,7 +12,7 @@ def test_starting_replaces_the_pending_call():
         timer, calls = Timer(), []
         timer.start_soon(calls.append, "soon")
         timer.start(1, calls.append, "delayed")
-        timer.start_at(3, calls.append, "last")
+        timer.start(3, calls.append, "last")
         await asyncio.sleep(2)
         assert timer.is_pending
         assert calls == []

@@ -18,7 +18,8 @@ from perdure.embed.check.interfaces import find_changes, find_refusal
 from perdure.embed.check.journals import load
 from perdure.node.invoker.protocol import journal_replay
 from perdure.sdk.serving.check.narrowing import find_narrowing
-from perdure.sdk.serving.replay import Recording, check_replay
+from perdure.sdk.serving.replay import Recording
+from perdure.sdk.serving.replay import replay as replay_recording
 from perdure.testing import Durable, ReplayDiffers
 
 _PROGRAM = """
@@ -221,7 +222,7 @@ def test_trouble_names_record_and_line(
     tmp_path: Path, recording: Recording, body: str, options: dict[str, str], expected: list[str]
 ) -> None:
     program = _write(tmp_path, body, **options)
-    problem = asyncio.run(check_replay(_load(program), recording))
+    problem = _find_problem(_load(program), recording)
     if not expected:
         assert problem is None
     else:
@@ -232,14 +233,14 @@ def test_trouble_names_record_and_line(
 
 def test_failure_of_before_is_no_difference(tmp_path: Path, recording: Recording) -> None:
     app = _load(_write(tmp_path, "await reserve(item); {}['tea']"))
-    problem = asyncio.run(check_replay(app, recording))
+    problem = _find_problem(app, recording)
     assert problem is not None
     message = problem.text.partition("now          ")[2]
-    assert asyncio.run(check_replay(app, recording._replace(failure=message))) is None
+    assert _find_problem(app, recording._replace(failure=message)) is None
 
 
 def test_vanished_handler_is_trouble(recording: Recording) -> None:
-    problem = asyncio.run(check_replay(App(shop), recording._replace(handler="sell")))
+    problem = _find_problem(App(shop), recording._replace(handler="sell"))
     assert problem is not None and "Shop/sell doesn't exist" in problem.text
 
 
@@ -340,6 +341,10 @@ def test_types_that_contain_themselves_are_compared() -> None:
     tree = {"type": "object", "properties": {"child": {"$ref": "#/$defs/Tree"}}}
     document = {"$ref": "#/$defs/Tree", "$defs": {"Tree": tree}}
     assert find_narrowing(document, document) == []
+
+
+def _find_problem(app, recording):
+    return asyncio.run(replay_recording(app, recording)).problem
 
 
 def _load(program: Path) -> App:

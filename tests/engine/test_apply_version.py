@@ -2,12 +2,10 @@
 
 import pytest
 from tests.engine.engine_harness import EngineHarness, upgraded
-from tests.engine.entries import SERVICE, output, workflow
+from tests.engine.entries import SERVICE, output
 
 from perdure.core.errors import DataDirectoryTooNew
-from perdure.engine.commands.actions import WorkflowDropped
 from perdure.engine.commands.apply_version import (
-    ALL_DROP_WORKFLOWS,
     APPLY_VERSION,
     COMPARES_TABLES,
     FLOW_CONTROL,
@@ -26,9 +24,8 @@ from perdure.engine.commands.commands import (
     Purge,
     RaiseApplyVersion,
 )
-from perdure.engine.commands.effects import End, Fail
+from perdure.engine.commands.effects import End
 from perdure.engine.tables.invocations import (
-    Failure,
     FlowControl,
     Source,
     SourceKind,
@@ -82,18 +79,6 @@ def test_unknown_version_is_refused_without_a_trace() -> None:
     with pytest.raises(DataDirectoryTooNew, match="partition 0 needs release 7 or later"):
         harness.propose(RaiseApplyVersion(APPLY_VERSION + 1, "7"), partition)
     assert partition.tables() == tables
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_leader_learns_of_workflows_that_old_replicas_keep(version: int) -> None:
-    harness = EngineHarness()
-    (partition,) = harness.partitions
-    harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
-    flow = harness.invoke(workflow("k"), retention=(0, 0))
-    harness.take_actions()
-    harness.effects(flow, Fail(Failure(500, "no")))
-    dropped = [action for action in harness.take_actions() if isinstance(action, WorkflowDropped)]
-    assert dropped == [WorkflowDropped(workflow("k").service, "k")] * (version < ALL_DROP_WORKFLOWS)
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -7,7 +7,7 @@ from tests.embed.admin_requests import admin
 
 from perdure import Service, Unique, signal, step
 from perdure.admin.api.invocations.filters import Filter
-from perdure.sdk.serving.replay import Recording, check_replay
+from perdure.sdk.serving.replay import Recording, replay
 from perdure.testing import Durable
 
 shop = Service("Outcomes", elsewhere=True)
@@ -73,7 +73,7 @@ def is_compatible(durable: Durable, id: str) -> bool:
     frames = durable._do(durable._engine.admin.request("GET", path, b"", {}))
     version = describe(durable, id)["protocol_version"]
     recording = Recording("Outcomes", "call_linger", version, frames)
-    return durable._do(check_replay(durable._services.app, recording)) is None
+    return durable._do(replay(durable._services.app, recording)).problem is None
 
 
 def list_ids(durable: Durable, query: str) -> list[str]:

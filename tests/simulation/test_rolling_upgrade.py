@@ -163,8 +163,7 @@ def test_old_replica_has_same_tables_until_all_are_upgraded() -> None:
         for life in cluster.lives():
             await life.machine.end("kill")
 
-    with old_releases_keep_workflows():
-        run(1, main)
+    run(1, main)
 
 
 def test_tables_of_old_leader_are_compared_after_upgrade() -> None:

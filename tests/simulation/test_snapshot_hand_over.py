@@ -11,11 +11,12 @@ from tests.simulation.harness.cluster.cluster_snapshots import ClusterWithSnapsh
 from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.object_store import BucketFaults, SimObjectStore
 from tests.simulation.harness.node.simulated_node import PARTITIONS
+from tests.support.snapshot_sets import find_set
 
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.invariant import InvariantViolation
-from perdure.node.snapshots.restore.restore import find_set, verify_set
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 
 

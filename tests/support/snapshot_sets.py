@@ -1,4 +1,4 @@
-"""Builds snapshot sets with real tables, without running a node."""
+"""Builds snapshot sets with real tables, and finds them, without running a node."""
 
 from pathlib import Path
 
@@ -9,8 +9,9 @@ from perdure.node.snapshots.formats.saved_registers import LEFT_OUT, registers_t
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.formats.snapshot_format import SetMember, SnapshotSet, chunk_key
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
+from perdure.node.snapshots.restore.restore import find_backup
 from perdure.storage.lmdb_store import LmdbStore
-from perdure.storage.object_store import DirectoryStore
+from perdure.storage.object_store import DirectoryStore, ObjectStore
 
 FINGERPRINT = "0f" * 16
 PARTITIONS = 3
@@ -68,3 +69,8 @@ def make_set(members: list[SetMember], created_ms: int = 7) -> SnapshotSet:
         registry=registry,
         registers=registers,
     )
+
+
+def find_set(destination: ObjectStore, name: str | None) -> SnapshotSet:
+    """Returns the set that a restore would choose: the named one, or else the newest."""
+    return find_backup(destination, name).document

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
 from tests.support.snapshot_generations import SECOND, save_set
+from tests.support.snapshot_sets import find_set
 from tests.support.snapshot_tails import LATER_CHAIN, SET_LSN, Chain, counter_record, read_counter
 
 from perdure.cluster.log.partition_register import decode_meta, partition_key
@@ -27,7 +28,6 @@ from perdure.node.snapshots.destination.generations import OwnGeneration
 from perdure.node.snapshots.destination.takeover import Takeover, take_over
 from perdure.node.snapshots.formats.saved_registers import TAKEOVER_KEY
 from perdure.node.snapshots.formats.snapshot_format import ChainPosition
-from perdure.node.snapshots.restore.restore import find_set
 from perdure.server.first_start import prepare_single_node
 from perdure.storage.data_directory import open_disk
 

@@ -7,14 +7,13 @@ import pytest
 from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
 from tests.storage.gcs_imitation import gcs_imitation, make_gcs_bucket
-from tests.support.snapshot_sets import OWNER, add_member, make_set
+from tests.support.snapshot_sets import OWNER, add_member, find_set, make_set
 
 from perdure.cli import exit_codes
 from perdure.cli.operations.snapshots import _find_requested
 from perdure.node.config.model import SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots.formats import snapshot_files
-from perdure.node.snapshots.restore.restore import find_set
 from perdure.server.engine_processes import config
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore

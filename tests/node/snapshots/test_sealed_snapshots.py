@@ -8,12 +8,13 @@ import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
 from tests.support.planted_text import read_unpacked
+from tests.support.snapshot_sets import find_set
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
-from perdure.node.snapshots.restore.restore import Target, find_set, restore, verify_set
+from perdure.node.snapshots.restore.restore import Target, restore, verify_set
 
 SECRET = "a private word in the state"
 

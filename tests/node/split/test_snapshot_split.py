@@ -9,6 +9,7 @@ import pytest
 from tests.engine import entries as e
 from tests.engine.engine_harness import FINGERPRINT, EngineHarness
 from tests.engine.split_workload import Program, split
+from tests.support.snapshot_sets import find_set
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration, SnapshotForeign
@@ -28,7 +29,6 @@ from perdure.node.snapshots.formats.snapshot_format import (
     chunk_key,
 )
 from perdure.node.snapshots.formats.table_backup import FolderImage, install_tables
-from perdure.node.snapshots.restore.restore import find_set
 from perdure.node.split import snapshot_split
 from perdure.node.split.snapshot_split import SplitTarget, split_set
 from perdure.node.streams.stream_followers import SERVICE, followers_key

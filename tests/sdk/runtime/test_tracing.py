@@ -13,7 +13,7 @@ from tests.sdk.simulated_server import SimulatedServer
 from perdure import App, Service, step
 from perdure.proto.frames import encode_frame
 from perdure.sdk.protocol import wire
-from perdure.sdk.serving.replay import Recording, check_replay
+from perdure.sdk.serving.replay import Recording, replay
 
 _PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
@@ -32,7 +32,7 @@ def test_code_that_is_only_tried_has_no_spans(monkeypatch) -> None:
 
     start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
     frames = encode_frame(0, start) + encode_frame(0x400, wire.value(14, b""))
-    assert asyncio.run(check_replay(App(shop), Recording("Shop", "buy", 7, frames))) is None
+    assert asyncio.run(replay(App(shop), Recording("Shop", "buy", 7, frames))).problem is None
     assert tried and not exporter.get_finished_spans()
 
 

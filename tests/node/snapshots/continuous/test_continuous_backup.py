@@ -10,6 +10,7 @@ from tests.admin.api.running_node import RunningNode
 from tests.node.snapshots.scheduler_harness import SchedulerHarness
 from tests.simulation.harness.environment.loop import SimLoop, run
 from tests.simulation.harness.environment.object_store import BucketFaults
+from tests.support.snapshot_sets import find_set
 
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable, SnapshotNotFound
@@ -31,7 +32,7 @@ from perdure.node.snapshots.formats.snapshot_format import ChainPosition, manife
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.pruning import increment_pruning
 from perdure.node.snapshots.pruning.increment_pruning import list_increments
-from perdure.node.snapshots.restore.restore import find_set, verify_set
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.snapshots.restore.restore_points import list_periods, select_backup
 from perdure.node.snapshots.sets import repository
 from perdure.storage.object_store import DirectoryStore

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulation.harness.environment.object_store import BucketFaults
+from tests.support.snapshot_sets import find_set
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.task_set import cancel_and_wait
@@ -17,7 +18,7 @@ from perdure.node.snapshots.destination.generations import (
 from perdure.node.snapshots.destination.set_check import check_increments
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner, claim_prefix
 from perdure.node.snapshots.policy import SnapshotPolicy
-from perdure.node.snapshots.restore.restore import find_set, verify_set
+from perdure.node.snapshots.restore.restore import verify_set
 from perdure.storage.object_store import DirectoryStore
 
 

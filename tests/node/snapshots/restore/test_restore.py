@@ -15,6 +15,7 @@ from tests.support.snapshot_sets import (
     PARTITIONS,
     REGISTERS,
     add_member,
+    find_set,
     make_set,
 )
 
@@ -44,7 +45,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
     encode,
     manifest_key,
 )
-from perdure.node.snapshots.restore.restore import Target, find_set, restore, verify_set
+from perdure.node.snapshots.restore.restore import Target, restore, verify_set
 from perdure.storage.data_directory import lock_folder, open_disk, read_marker
 from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore

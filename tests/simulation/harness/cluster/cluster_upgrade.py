@@ -18,12 +18,10 @@ from tests.simulation.harness.environment.loop import OWNER, SimLoop
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import WorkflowDropped
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 from perdure.engine.invocations import workflow_state
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.tables.invocations import Spec
-from perdure.node.partition.leader import Leader
 from perdure.proto import service_pb2 as pb
 
 _FLOWS = ("spring", "autumn")
@@ -64,18 +62,11 @@ class UpgradedCluster(SimulatedCluster):
 @contextmanager
 def old_releases_keep_workflows() -> Generator[None]:
     """Lets old releases keep the state of a workflow whose run isn't retained."""
-    drop, clear = workflow_state.drop_workflow, Leader._drop_workflow
+    drop = workflow_state.drop_workflow
 
     def drop_if_new(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
         if OWNER.get().machine.apply_version > 1:
             drop(context, target, spec)
 
-    def clear_if_new(leader: Leader, dropped: WorkflowDropped) -> None:
-        if OWNER.get().machine.apply_version > 1:
-            clear(leader, dropped)
-
-    with (
-        patch.object(workflow_state, "drop_workflow", drop_if_new),
-        patch.object(Leader, "_drop_workflow", clear_if_new),
-    ):
+    with patch.object(workflow_state, "drop_workflow", drop_if_new):
         yield
