@@ -67,9 +67,6 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--systems", nargs="+", choices=list(SYSTEMS))
     parser.add_argument("--runs", type=int, help="number of runs")
     parser.add_argument(
-        "--publish", action="store_true", help="write the report to docs/benchmarks"
-    )
-    parser.add_argument(
         "--profile", action="store_true", help="print perdure's five most expensive functions"
     )
     options = parser.parse_args()
@@ -124,7 +121,7 @@ def _inside(options: argparse.Namespace, work: Path) -> int:
     outside = json.loads((work / _OUTSIDE).read_text())
     systems = [name for name in _systems(options) if name not in outside["missing"]]
     results = Results(describe_run(systems), _sizes(options), systems, **outside)
-    folder = report.PUBLISHED if options.publish else report.make_folder()
+    folder = report.make_folder()
     rounds = Rounds(results, options.only, work, lambda: report.write(results, folder))
     started = time.perf_counter()
     try:

@@ -1,4 +1,4 @@
-"""The size of each workload. On two cores, a full run takes 35 minutes and a quick run two."""
+"""The size of each workload."""
 
 from dataclasses import dataclass
 

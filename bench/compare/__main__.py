@@ -43,9 +43,10 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that clean-up code runs
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if options.rejudge:
-        if PUBLISHED_FULL_NODES.exists():
-            _publish_full(report.read_figures(PUBLISHED_FULL_NODES))
-        return _write(report.read_figures(PUBLISHED_FIGURES), PUBLISHED_FIGURES, PUBLISHED_TARGETS)
+        empty, full = map(report.read_figures, (PUBLISHED_FIGURES, PUBLISHED_FULL_NODES))
+        _publish_full(full)
+        print(pages.format_readme(empty, full), end="\n\n")
+        return _write(empty, PUBLISHED_FIGURES, PUBLISHED_TARGETS)
     if sandbox.is_inside():
         return _run(options, Path(sandbox.work_folder()))
     every_system = [*SERVERS, *(queue.name for queue in QUEUES)]
@@ -92,7 +93,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--rejudge",
         action="store_true",
-        help="rewrite the verdicts and the section on full servers from the published figures",
+        help="rewrite the verdicts, and print every table, from the published figures",
     )
     options = parser.parse_args()
     if options.stored < 1 or options.rounds < 1:

@@ -30,7 +30,7 @@ _COSTS = (
     ("First result after starting, s", "start: process to first result, s"),
 )
 _PYTHON = {
-    "reference": "Restate's server and Python SDK",
+    "reference": "Restate's server and SDK",
     "perdure": "perdure with Restate's SDK",
     "perdure-up": "perdure with its own SDK",
 }
@@ -67,9 +67,19 @@ _Row = tuple[str, str, bool]
 
 
 def format_headline(results: Results) -> str:
-    """Returns the README's table."""
     rows = [*_on_both_disks(_HEADLINE_LOADS), (*_MEMORY, False), (*_PROCESSES, False)]
     return _format_table(results, _PYTHON, rows)
+
+
+def format_readme(empty: Results, full: Results) -> str:
+    """Returns the headline with rows for full servers, which weren't run with perdure's SDK."""
+    stored = full.about[STORED]
+    rows = [
+        (f"Workflows with {stored} stored, {cache}, per second", f"{cache}: workflows, /s", False)
+        for cache in (CACHED, COLD)
+    ]
+    lines = [format_row([*cells, "", ""]) for cells in _list_cells(full, _TYPESCRIPT, rows)]
+    return "\n".join([format_headline(empty), *lines])
 
 
 def format_details(results: Results) -> str:
@@ -149,7 +159,11 @@ def _format_table(results: Results, titles: dict[str, str], rows: list[_Row]) ->
     """Compares each system in ``titles`` with the first."""
     first, *others = titles.values()
     head = ["", first, *(cell for title in others for cell in (title, "Ratio"))]
-    lines = [head, ["---", *["---:"] * (len(head) - 1)]]
+    lines = [head, ["---", *["---:"] * (len(head) - 1)], *_list_cells(results, titles, rows)]
+    return "\n".join(map(format_row, lines))
+
+
+def _list_cells(results: Results, titles: dict[str, str], rows: list[_Row]) -> Iterator[list[str]]:
     for what, figure, is_on_volume in rows:
         baseline, *systems = map(on_volume, titles) if is_on_volume else titles
         if not results.values(baseline, figure):
@@ -161,8 +175,7 @@ def _format_table(results: Results, titles: dict[str, str], rows: list[_Row]) ->
             # Leaving out the rounds in which the baseline is zero would bias the ratio.
             has_ratio = figure != _PROCESSES[1] and all(results.values(baseline, figure))
             cells += [ratio if has_ratio else ""]
-        lines.append(cells)
-    return "\n".join(map(format_row, lines))
+        yield cells
 
 
 def _format_median(values: Sequence[float]) -> str:

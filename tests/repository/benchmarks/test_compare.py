@@ -75,7 +75,6 @@ def test_bulk_enqueue_is_compared_with_each_measured_queue():
 @pytest.mark.parametrize(
     ("page", "format_table"),
     [
-        ("README.md", pages.format_headline),
         ("docs/benchmarks.md", pages.format_headline),
         ("docs/benchmarks.md", pages.format_details),
         ("docs/benchmarks.md", pages.format_typescript),
@@ -84,6 +83,11 @@ def test_bulk_enqueue_is_compared_with_each_measured_queue():
 )
 def test_published_tables_match_the_published_figures(page, format_table):
     assert format_table(read_figures(PUBLISHED_FIGURES)) in (ROOT / page).read_text()
+
+
+def test_readme_has_the_published_figures_of_empty_and_full_servers():
+    empty, full = map(read_figures, (PUBLISHED_FIGURES, PUBLISHED_FULL_NODES))
+    assert pages.format_readme(empty, full) in (ROOT / "README.md").read_text()
 
 
 def test_section_on_full_servers_states_how_many_workflows_were_stored():
@@ -110,6 +114,4 @@ def test_publishing_full_servers_changes_only_their_section():
 
 def test_published_section_on_full_servers_matches_the_published_figures():
     page = PUBLISHED_PAGE.read_text()
-    assert (pages.FULL_NODES_HEADING in page) == PUBLISHED_FULL_NODES.exists()
-    if PUBLISHED_FULL_NODES.exists():
-        assert pages.replace_full_nodes(page, read_figures(PUBLISHED_FULL_NODES)) == page
+    assert pages.replace_full_nodes(page, read_figures(PUBLISHED_FULL_NODES)) == page
