@@ -149,6 +149,8 @@ def _decode(
             raise _explain(handler, attempt, payload, failure) from failure.__cause__
     declared = attempt.start.declared_input
     try:
+        if older := _find_older_sender(handler, attempt):
+            return signature.complete(read_former(signature, older, payload))
         if declared and not is_same(declared, declared_by(handler)):
             declared = _choose_declaration(handler, attempt, declared)
             if not is_same(declared, declared_by(handler)):
@@ -174,6 +176,20 @@ def _explain(
     with attempt.loop.hidden():  # validators run again, once for each item
         advice = advise_on_batch(handler, attempt.start.name, payload)
     return explain_input(handler.signature, payload, failure, advice)
+
+
+def _find_older_sender(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> str | None:
+    """Returns the sender's declaration if it has only the first of the handler's parameters.
+
+    A single argument is sent without its name, so a dictionary could pass for several arguments.
+    """
+    signature, run = handler.signature, attempt.start.run
+    if len(signature.arguments) < 2 or len(signature.required) > 1:
+        return None
+    if (run and run.continued_lsn) or is_batch(handler):
+        return None  # the input doesn't come from that sender alone
+    sent = attempt.journal.read_all_headers().get(SENDER_HEADER, "")
+    return sent if unquote(sent.partition(":")[0]) == next(iter(signature.arguments)) else None
 
 
 def _choose_declaration(

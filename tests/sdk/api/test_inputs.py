@@ -14,8 +14,9 @@ from perdure.core.clock import SystemClock
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import FrameReader, MessageType, encode_frame
+from perdure.proto.runs import Run
 from perdure.sdk.api.handlers import Handler
-from perdure.sdk.api.inputs import declare_input
+from perdure.sdk.api.inputs import declare_input, sender_headers
 from perdure.sdk.api.states import decode_state
 from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.serialization.codecs import codec_for
@@ -58,11 +59,16 @@ def _run(
 
 
 def _attempt(
-    handler: Handler[..., Any], payload: bytes, declared: str | None, *entries: tuple[int, Any]
+    handler: Handler[..., Any],
+    payload: bytes,
+    declared: str | None,
+    *entries: tuple[int, Any],
+    headers=(),
+    run=None,
 ) -> pb.OutputCommandMessage | pb.ErrorMessage:
     known = len(entries) + 1
-    start = pb.StartMessage(debug_id="inv_1", known_entries=known, declared_input=declared)
-    entry = pb.InputCommandMessage(value=pb.Value(content=payload))
+    start = pb.StartMessage(debug_id="inv_1", known_entries=known, declared_input=declared, run=run)
+    entry = pb.InputCommandMessage(value=pb.Value(content=payload), headers=headers)
     frames = encode_frame(MessageType.START, start.SerializeToString())
     frames += encode_frame(MessageType.INPUT_COMMAND, entry.SerializeToString())
     for kind, message in entries:
@@ -233,6 +239,39 @@ def test_callers_need_not_know_new_arguments(
         assert found.failure.code == 400 and found.failure.message.startswith(expected)
     else:
         assert msgspec.json.decode(found.value.content) == expected
+
+
+def _filters(filters: dict | None = None) -> Any:
+    return [filters]
+
+
+def _filters_and_more(filters: dict | None = None, dry_run: bool = False) -> Any:
+    return [filters, dry_run]
+
+
+def _send_from(sender, payload, run=None):
+    headers = [pb.Header(key=k, value=v) for k, v in sender_headers(_handler(sender)).items()]
+    encoded, run = msgspec.json.encode(payload), run and msgspec.msgpack.encode(run)
+    output = _attempt(_handler(_filters_and_more), encoded, None, headers=headers, run=run)
+    return msgspec.json.decode(output.value.content)
+
+
+@pytest.mark.parametrize("run", [None, Run(number=1, seed=1)], ids=["first run", "rerun"])
+@pytest.mark.parametrize(
+    "filters", [{"tenant": "acme"}, {"filters": {"tenant": "acme"}}, {"dry_run": True}, {}, None]
+)
+def test_sender_that_lacks_a_new_argument_keeps_its_dictionary(filters, run):
+    assert _send_from(_filters, filters, run) == [filters, False]
+
+
+@pytest.mark.parametrize(
+    ("sender", "run"),
+    [(_filters_and_more, None), (_one, None), (_filters, Run(number=1, seed=1, continued_lsn=9))],
+    ids=["current sender", "unrelated parameter", "continued as new"],
+)
+def test_other_objects_hold_named_arguments(sender, run):
+    arguments = {"filters": {"tenant": "acme"}, "dry_run": True}
+    assert _send_from(sender, arguments, run) == [*arguments.values()]
 
 
 def test_fields_that_no_code_has_declared_are_ignored() -> None:
