@@ -196,6 +196,15 @@ class Journal:
         return bool(self._recorded or self._known_notifications)
 
     @property
+    def is_newly_awake(self) -> bool:
+        """True once the replay has passed the last wait, if no command was recorded after it.
+
+        The remaining notifications arrived during that wait, so the code that they wake is new.
+        """
+        waited_at = self.start.entries_at_suspension if self.start is not None else 0
+        return not self.is_before_wake_up and waited_at >= max(self.entries_at_last_command, 1)
+
+    @property
     def headers(self) -> dict[str, str]:
         """The headers of the request that started the invocation."""
         headers = self.read_all_headers()

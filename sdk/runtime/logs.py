@@ -27,8 +27,9 @@ def is_repeated(record: logging.LogRecord) -> bool:
         return False
     if not attempt.runs_steps:
         return True
-    # The SDK has to report problems with the replay itself, and avoids its own repeats.
-    return attempt.journal.is_replaying and record.name != own_log.name
+    if record.name == own_log.name:
+        return False  # The SDK has to report problems with the replay, and avoids its own repeats.
+    return attempt.journal.is_replaying and not attempt.journal.is_newly_awake
 
 
 class InvocationFilter(logging.Filter):

@@ -103,6 +103,23 @@ def test_replays_repeat_nothing_and_formatters_may_read_the_clock(durable, log):
     assert output.stream.getvalue().count("the shelf is empty") == 1
 
 
+def test_tasks_that_wake_together_each_log_once(durable, log):
+    async def remind(customer):
+        log.error("waiting for %s", customer)
+        await asyncio.sleep(3600)
+        log.error("reminding %s", customer)
+        await asyncio.sleep(3600)
+
+    @make
+    async def remind_all() -> None:
+        await asyncio.gather(*map(remind, "abc"))
+
+    log.addHandler(output := console())
+    durable.run(remind_all)
+    expected = [f"{verb} {customer}" for verb in ("waiting for", "reminding") for customer in "abc"]
+    assert sorted(output.stream.getvalue().splitlines()) == sorted(expected)
+
+
 def test_failure_in_the_middle_of_a_replay_is_logged(durable, caplog):
     failures = [OSError("the key store is down")]
 
