@@ -3,9 +3,10 @@
 import json
 import logging
 import math
+from itertools import chain
 from typing import Any
 
-from perdure.core.processes.record_frames import decode_line
+from perdure.core.processes.record_frames import Output, decode_line
 from perdure.core.structured_logging import logger
 
 log = logger("handlers")
@@ -46,7 +47,7 @@ _SEVERITIES = {
 def log_output(process: str, lines: list[bytes]) -> None:
     """Logs an event for each log record and each printed line, whatever the node's log level."""
     for line in lines:
-        for text, level, exception in decode_line(line):
+        for text, level, exception in chain.from_iterable(map(_split_batch, decode_line(line))):
             document = _parse_object(text)
             try:
                 data = _make_portable(document, DATA_DEPTH_MAX)
@@ -62,6 +63,17 @@ def log_output(process: str, lines: list[bytes]) -> None:
                 data=data,
                 exception=_escape_surrogates(exception) or None,
             )
+
+
+def _split_batch(output: Output) -> list[Output]:
+    """Splits a record whose lines are all JSON objects, so that each can have its own level.
+
+    A log handler that buffers records writes them all while it handles the last one.
+    """
+    *earlier, last = lines = output.text.split("\n")
+    if not earlier or any(_parse_object(line) is None for line in lines):
+        return [output]
+    return [*(Output(line, output.level) for line in earlier), output._replace(text=last)]
 
 
 def _parse_object(text: str) -> dict[str, Any] | None:

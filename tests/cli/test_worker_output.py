@@ -104,6 +104,24 @@ def test_json_in_a_record_can_only_raise_its_level(
     assert (event["level"], event["data"]) == (expected, data)
 
 
+def test_batch_of_json_lines_keeps_its_errors(events):
+    batch = [{"level": "error", "order": 7}, {"level": "debug"}]
+    record = Output("\n".join(map(json.dumps, batch)), logging.DEBUG)
+    found = events(*encode_record(MARKER, record))
+    assert [(each["level"], each["data"]) for each in found] == [
+        ("ERROR", batch[0]),
+        ("DEBUG", batch[1]),
+    ]
+
+
+@pytest.mark.parametrize(
+    "text", [json.dumps({"order": {}}, indent=2), '{"order": 7}\nwas declined']
+)
+def test_other_records_with_several_lines_are_one_event(events, text):
+    (event,) = events(*encode_record(MARKER, Output(text, logging.INFO)))
+    assert event["text"] == text
+
+
 def test_values_that_strict_parsers_reject_become_strings(events: Events) -> None:
     (event,) = events(r'{"a": [NaN, -Infinity, 1e999, 0.5], "\ud800": "\udfff \ud83d\ude00"}')
     assert event["data"] == {"a": ["NaN", "-Infinity", "Infinity", 0.5], r"\ud800": r"\udfff 😀"}
