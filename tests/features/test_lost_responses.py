@@ -149,3 +149,12 @@ def test_result_expires_after_a_minute(durable):
     with pytest.raises(TerminalError) as caught:
         handle.result()
     assert caught.value.code == 404
+
+
+@pytest.mark.parametrize("from_failure", [False, True])
+def test_bulk_retry_skips_a_failure_that_is_held_only_for_its_client(durable, from_failure):
+    with pytest.raises(TerminalError):
+        durable.client.call(decline, "ada")
+    result = durable.client.list(status="failed").retry(from_failure=from_failure)
+    assert (result.failed, [each.code for each in result.skips]) == (0, ["not_retained"])
+    assert charges == ["ada"]

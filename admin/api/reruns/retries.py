@@ -56,8 +56,8 @@ from perdure.admin.api.reruns.safety.unreported_sagas import may_hide_saga, may_
 from perdure.admin.api.reruns.starting import Retry, prepare_retry, start_retry
 from perdure.core.errors import NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, PartitionId, format_invocation_id, partition_key_of
-from perdure.core.limits import BATCH_INVOCATIONS_MAX
-from perdure.engine.commands.apply_version import SAGA_HANDLERS
+from perdure.core.limits import BATCH_INVOCATIONS_MAX, ROUTE_RESULT_RETENTION_MS
+from perdure.engine.commands.apply_version import RETRY_EVIDENCE, SAGA_HANDLERS
 from perdure.engine.invocations import workflow_uses
 from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.invocations.children import calls_in
@@ -185,6 +185,9 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
     verdict = RetryVerdict(id, row.spec.target.text(), origin_id)
     if (state := _state_of(row)) != "failed" or not isinstance(row, Completed):
         return replace(verdict, skip=decide(Facts(state=state)).skip)
+    # Releases before that apply version don't know this code.
+    if _is_held_for_client(row) and store.apply_version >= RETRY_EVIDENCE:
+        return replace(verdict, skip="not_retained")
     if has_newer_rerun(store, target, row):
         owes_cleanup = read_saga(store, target, row).state != "done"
         return replace(verdict, skip="overtaken" if owes_cleanup else "retried")
@@ -224,6 +227,12 @@ async def _retry(context: Context, id: str, options: RetryOptions) -> RetryVerdi
     return await _start(
         context, Retry(target, row, options.deployment, input=input), verdict, options
     )
+
+
+def _is_held_for_client(row: Completed) -> bool:
+    """Returns whether only the result is retained, for a client that may have missed it."""
+    is_brief = row.spec.completion_retention_ms <= ROUTE_RESULT_RETENTION_MS
+    return is_brief and not row.progress.journal_length
 
 
 async def _start(

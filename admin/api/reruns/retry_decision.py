@@ -34,6 +34,7 @@ SkipCode = Literal[
     "went_on",
     "callee_skipped",
     "state_changed",
+    "not_retained",
 ]
 WarningCode = Literal[
     "handled",
@@ -58,6 +59,7 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "unfinished": "it has not completed",
     "succeeded": "it has succeeded",
     "retried": "it has been retried before",
+    "not_retained": "its handler keeps no journal, and its result is about to expire",
     "left_to_caller": "it is left to its caller, and is retried only if the caller is",
     "repeated": "a rerun of its caller repeats the call",
     "key_reused": "its key has been used again",
