@@ -257,10 +257,11 @@ power: install
 		$(if $(CUTS),--cuts $(CUTS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
 
 ## Check for lost calls under load, on your own cluster (URLS=) or, as root, on a
-## node with faults (CLUSTER=1 for three). Options: MINUTES= RATE= SEED=
+## node with faults (CLUSTER=1 for three). Options: MINUTES= RATE= SEED= STORED=
 soak: $(if $(URLS),$(SERVER),install $(GROUP)-chaos)
 	$(BIN)/python -m bench.soak $(addprefix --url ,$(URLS)) $(if $(CLUSTER),--cluster) \
-		$(addprefix --minutes ,$(MINUTES)) $(addprefix --rate ,$(RATE)) $(addprefix --seed ,$(SEED))
+		$(addprefix --minutes ,$(MINUTES)) $(addprefix --rate ,$(RATE)) $(addprefix --seed ,$(SEED)) \
+		$(addprefix --stored ,$(STORED))
 
 ## Send a million HTTP streams through one client and server.
 soak-http: install

@@ -26,6 +26,9 @@ def main() -> int:
         "--rate", type=positive, help="calls per second; default: half of the measured capacity"
     )
     parser.add_argument("--seed", type=int, help="repeats the order of faults; default: random")
+    parser.add_argument(
+        "--stored", type=positive, default=0, help="finished invocations to store beforehand"
+    )
     options = parser.parse_args()
     allow_open_files()  # During an outage, each waiting call holds a connection.
     if options.url:
@@ -33,11 +36,14 @@ def main() -> int:
 
         if options.seed is not None:
             parser.error("--seed has no effect with --url, which injects no faults")
+        if options.stored:
+            parser.error("--stored can't fill the cluster at --url")
         return remote.soak(options.url, options.minutes, options.rate)
     from bench.soak import local  # It needs Linux, and the libraries of the chaos tests.
 
     seed = random.randrange(100_000) if options.seed is None else options.seed
-    return local.soak(3 if options.cluster else 1, options.minutes, options.rate, seed)
+    nodes = 3 if options.cluster else 1
+    return local.soak(nodes, options.minutes, options.rate, seed, round(options.stored))
 
 
 def positive(text: str) -> float:

@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.polling import until
+from tests.system.chaos.cluster_view import ADMIN
 from tests.system.namespaces.machine import (
     NamespaceError,
     check_requirements,
@@ -21,15 +22,16 @@ from bench.soak.balancer import TOOLS, URL, Balancer
 from bench.soak.clients import Load, open_load
 from bench.soak.faults import inject_faults
 from bench.soak.growth import JUDGED_MINUTES_MIN, MARGINS, find_growth, format_thirds
-from bench.soak.nodes import SoakCluster
+from bench.soak.nodes import PARTITIONS, SoakCluster
 from bench.soak.sampling import take_samples
+from bench.soak.stored import store_invocations
 from bench.soak.timeline import VIOLATION, Timeline
 from bench.soak.usage import Sampler, read_backup_lag
 
 _CLUSTER_COLUMNS = ("node-1 metadata MB", "node-1 metadata fds", "log records")
 
 
-def soak(node_count: int, minutes: float, rate: float | None, seed: int) -> int:
+def soak(node_count: int, minutes: float, rate: float | None, seed: int, stored: int) -> int:
     """Runs the soak, prints the report, and returns the exit code. The run's files are kept."""
     try:
         check_requirements(*TOOLS)
@@ -43,16 +45,19 @@ def soak(node_count: int, minutes: float, rate: float | None, seed: int) -> int:
     cluster = SoakCluster(node_count, seed, timeline)
     with closing(cluster.machine):
         cluster.machine.network.enter_gateway()
-        asyncio.run(_run(cluster, minutes, rate))
+        asyncio.run(_run(cluster, minutes, rate, stored))
     timeline.note(f"FAILED: {_list_counts(timeline.failures)}" if timeline.failures else "PASSED")
     return int(bool(timeline.failures))
 
 
-async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None:
+async def _run(cluster: SoakCluster, minutes: float, rate: float | None, count: int) -> None:
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # as Ctrl-C does
-    await cluster.start()
-    timeline, verified = cluster.timeline, asyncio.Event()
+    timeline, verified, stored = cluster.timeline, asyncio.Event(), None
+    if count:
+        stored = await asyncio.to_thread(store_invocations, timeline.folder, count, PARTITIONS)
+        timeline.note(f"restoring {stored.census.invocations:,} stored invocations")
+    await cluster.start(stored.url if stored else None)
     balancer = Balancer(cluster.nodes, timeline)
     async with asyncio.TaskGroup() as group, open_load([URL], timeline) as load:
         group.create_task(balancer.check_readiness(verified))
@@ -75,6 +80,11 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None) -> None
         cluster.check_alive()
         with timeline.recording(VIOLATION, "restoring the backup"):
             await _check_restore(cluster, load, balancer)
+        if stored:
+            with timeline.recording(VIOLATION, "reading the stored invocations"):
+                port = cluster.nodes[0].ports[ADMIN]
+                are_unchanged = await asyncio.to_thread(stored.are_unchanged, port)
+                timeline.expect(are_unchanged, "stored invocations are missing or have changed")
         verified.set()
 
 

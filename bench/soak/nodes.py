@@ -22,6 +22,9 @@ METRICS = 5122
 S3 = 8333
 PARTITIONS = 6  # Three nodes share one machine.
 _STOP_SECONDS = 120.0
+_RESTORE_FROM = "PERDURE_CLUSTER__RESTORE_FROM"
+# A set of a million invocations can take over a minute under load, and so can counting them.
+_LARGE_TABLES = {"PERDURE_SNAPSHOTS__INTERVAL": "3m", "PERDURE_QUERY__TIMEOUT": "1h"}
 
 
 class SoakCluster(ClusterView):
@@ -48,10 +51,16 @@ class SoakCluster(ClusterView):
         self.removed = set[str]()
         self.victim = self.nodes[0]
 
-    async def start(self) -> None:
+    async def start(self, backup_url: str | None = None) -> None:
+        """Starts every container. With ``backup_url``, the nodes first restore that backup."""
         self._write_program()
+        if backup_url is not None:
+            for node in self.nodes:
+                node.environment |= {_RESTORE_FROM: backup_url, **_LARGE_TABLES}
         self.machine.start()
         await self.wait_serving()
+        for node in self.nodes:
+            node.environment.pop(_RESTORE_FROM, None)
 
     async def wait_serving(self) -> None:
         await self.wait_healed()
@@ -72,7 +81,7 @@ class SoakCluster(ClusterView):
         for node in self.nodes:
             node.disk.wipe()
             destination = node.service.environment["PERDURE_SNAPSHOTS__DESTINATION"]
-            node.environment["PERDURE_CLUSTER__RESTORE_FROM"] = destination
+            node.environment[_RESTORE_FROM] = destination
             node.start()
         await self.wait_serving()
 

@@ -57,10 +57,10 @@ class _Drill:
                     self._erase()
                 since = time.time() - plan.retention_ms / 1e3 * (1 - _EXPIRING_SHARE)
                 with self._phase("SQL over all invocations", calls):
-                    census = take_census(node, since, self._filled_at)
+                    census = take_census(node.admin_port, since, self._filled_at)
                 covered = self._kill(calls)
             self._restore()
-            self._check(take_census(node, since, self._filled_at), census, covered)
+            self._check(take_census(node.admin_port, since, self._filled_at), census, covered)
             node.shut_down()
         finally:
             node.stop()

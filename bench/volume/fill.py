@@ -49,6 +49,7 @@ class Plan(msgspec.Struct, frozen=True):
     calls_per_s: float
     partitions: int
     aged_periods: float
+    is_small: bool = False
     deployment: str = ""
 
     @property
@@ -65,12 +66,13 @@ def main() -> None:
     parser.add_argument(
         "--age", type=float, default=0, help="further retention periods, with a flush per second"
     )
+    parser.add_argument("--small", action="store_true", help="use one digit for each payload")
     parser.add_argument("--processes", type=int, default=os.cpu_count())
     options = parser.parse_args()
     folder = options.folder.resolve()
     if not (folder / _PLAN_FILE).exists():
         rate = options.rate or options.stored / _DAY_S
-        _create(folder, Plan(options.stored, rate, options.partitions, options.age))
+        _create(folder, Plan(options.stored, rate, options.partitions, options.age, options.small))
     plan, node = read_plan(folder), node_folder(folder)
     lock = lock_folder(node)
     with ProcessPoolExecutor(options.processes, get_context("spawn")) as pool:
@@ -139,7 +141,9 @@ def _fill_partition(node: Path, plan: Plan, partition: int) -> int:
     gc.disable()
     store = open_store(node / PARTITIONS_FOLDER / str(partition), partition)
     mix, retention_ms = Mix(plan.stored), plan.retention_ms
-    history = History(store, partition, plan.partitions, mix, plan.deployment, retention_ms)
+    history = History(
+        store, partition, plan.partitions, mix, plan.deployment, retention_ms, plan.is_small
+    )
     # Going back any further would only write rows that expire again.
     earliest_ms = _now_ms() - round((1 + plan.aged_periods) * retention_ms)
     is_new = not store.expiries.scan(b"", 1)

@@ -42,7 +42,10 @@ _END = End("application/octet-stream")
 
 
 class History:
-    """Writes one partition's share of the calls. The caller advances the time and flushes."""
+    """Writes one partition's share of the calls. The caller advances the time and flushes.
+
+    With ``is_small``, every payload is a digit, as in ``bench/apps/volume_app.py``.
+    """
 
     def __init__(
         self,
@@ -52,6 +55,7 @@ class History:
         mix: Mix,
         deployment: str,
         retention_ms: int,
+        is_small: bool = False,
     ) -> None:
         self._store = store
         self._share = partition, partitions
@@ -59,7 +63,10 @@ class History:
         self._mix = mix
         self._pin = Pin(deployment, _PROTOCOL_VERSION)
         self._retention_ms = retention_ms
-        self._results, self._envelopes = Documents(STEP_ORDERS), Documents(ENVELOPE_ORDERS)
+        self._make_result, self._make_envelope = (
+            (lambda: b"3") if is_small else Documents(orders).make
+            for orders in (STEP_ORDERS, ENVELOPE_ORDERS)
+        )
         self._dice = random.Random()
 
     def add_call(self, ends_at_ms: int) -> None:
@@ -98,7 +105,7 @@ class History:
             idempotency_key=idempotency_key,
             completion_retention_ms=self._retention_ms,
             journal_retention_ms=self._retention_ms,
-            input=input_entry(headers, self._envelopes.make()),
+            input=input_entry(headers, self._make_envelope()),
             **_FAILURE_RETENTION,  # type: ignore[arg-type]
         )
 
@@ -121,9 +128,9 @@ class History:
             effects.append(Append(MessageType.SET_STATE_COMMAND, write.SerializeToString()))
         for number, run in enumerate(_RUNS, 1):
             result = pb.NotificationMessage(completion_id=number)
-            result.value.content = self._results.make()
+            result.value.content = self._make_result()
             effects.append(Append(MessageType.RUN_COMMAND, run))
             effects.append(CompleteRun(number, result.SerializeToString(), False))
         output = pb.OutputCommandMessage()
-        output.value.content = self._envelopes.make()
+        output.value.content = self._make_envelope()
         return [*effects, Append(MessageType.OUTPUT_COMMAND, output.SerializeToString()), _END]

@@ -27,17 +27,17 @@ class Census(NamedTuple):
         return sum(group["invocations"] for group in self.groups)
 
 
-def take_census(node: Program, since: float, until: float) -> Census:
+def take_census(admin_port: int, since: float, until: float) -> Census:
     """Reads every invocation that was created between two Unix times."""
     lower, upper = (datetime.fromtimestamp(each, UTC).isoformat() for each in (since, until))
     groups = _query(
-        node,
+        admin_port,
         f"select partition_key % {_GROUPS} as number, count(*) as invocations, "
         "sum(journal_size) as entries, min(id) as sample from sys_invocation_status "
         f"where created_at between '{lower}' and '{upper}' group by 1 order by 1",
     )
     statement = "select index, entry_type, raw from sys_journal where id = '{sample}' order by 1"
-    journals = [_query(node, statement.format_map(group)) for group in groups]
+    journals = [_query(admin_port, statement.format_map(group)) for group in groups]
     if not journals or not all(journals):
         raise BenchFailed("the census found no invocations, or one without a journal")
     return Census(groups, journals)
@@ -54,9 +54,9 @@ def count_lost(node: Program, calls: Sequence[Call]) -> int:
     return lost
 
 
-def _query(node: Program, statement: str) -> list[dict[str, Any]]:
+def _query(admin_port: int, statement: str) -> list[dict[str, Any]]:
     headers = {"content-type": "application/json", "accept": "application/json"}
-    connection = http.client.HTTPConnection("127.0.0.1", node.admin_port, timeout=QUERY_SECONDS_MAX)
+    connection = http.client.HTTPConnection("127.0.0.1", admin_port, timeout=QUERY_SECONDS_MAX)
     with closing(connection):
         connection.request("POST", "/query", json.dumps({"query": statement}), headers)
         response = connection.getresponse()

@@ -5,11 +5,9 @@ import sys
 from pathlib import Path
 
 from bench.tables import open_store
-from bench.volume.documents import Documents
 from bench.volume.history import History
 from bench.volume.mix import Mix, Request
 from bench.volume.random_keys.runs import Runs, read_runs
-from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto.automatic_keys import make_key
 from perdure.storage import lmdb_store
 from perdure.storage.lmdb_store import LmdbStore
@@ -34,7 +32,9 @@ class Calls:
         self.store = open_store(folder, 0, syncs=False)
         assert isinstance(self.store.kv_store, LmdbStore)
         self.file = self.store.kv_store
-        self._history = _SmallHistory(self.store, _Keys(is_ordered))
+        self._history = History(
+            self.store, 0, 1, _Keys(is_ordered), "dp_bench", _RETENTION_MS, is_small=True
+        )
 
     def flush(self, count: int, has_expiry: bool) -> None:
         """Adds ``count`` calls in one flush. With ``has_expiry``, as many old ones expire."""
@@ -52,12 +52,6 @@ class Calls:
         self.store.close()
 
 
-class _SmallHistory(History):
-    def __init__(self, store: PartitionStore, mix: Mix) -> None:
-        super().__init__(store, 0, 1, mix, "dp_bench", _RETENTION_MS)
-        self._results = self._envelopes = _Digits()
-
-
 class _Keys(Mix):
     def __init__(self, is_ordered: bool) -> None:
         super().__init__(0)
@@ -68,13 +62,3 @@ class _Keys(Mix):
         if self._is_ordered:
             return Request("Bench", "steps", None, make_key(bits, time_ms=now_ms))
         return Request("Flow", "run", f"{bits(128):032x}")
-
-
-class _Digits(Documents):
-    """The payloads of ``bench/apps/volume_app.py``."""
-
-    def __init__(self) -> None:
-        pass
-
-    def make(self) -> bytes:
-        return b"3"
