@@ -414,6 +414,7 @@ class NodeSnapshots:
             cluster_backup=self._cluster_backup,
             backup=self._backup,
             resumption=self._make_resumption(runtime, self._writer),
+            count_lost_claims=lambda: self._ownership.lost_claims if self._ownership else 0,
         )
         config = self._config.snapshots
         self.scheduler = SnapshotScheduler(ports, snapshot_policy(config), config.destination or "")

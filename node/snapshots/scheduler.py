@@ -79,6 +79,7 @@ class SnapshotScheduler:
         self._is_sound: bool | None = None
         self._fault: str | None = None
         self._failures = 0
+        self._lost_claims = 0
         self._last_failure: str | None = None
         self._lock = asyncio.Lock()
         self._requests: set[asyncio.Task[SnapshotSet]] = set()
@@ -339,14 +340,21 @@ class SnapshotScheduler:
                 await asyncio.sleep(self._ports.entropy.jitter(2 * SNAPSHOT_CHECK_MS) / 1000)
 
     async def _check_newest_if_due(self) -> None:
-        """Checks the newest set once per interval, because no new one may replace it soon."""
-        if not self._health.begin_check_if_due(self._policy.interval_ms):
+        """Checks the newest set once per interval, because no new one may replace it soon.
+
+        A destination that has lost this node's claim has probably lost its sets too, so it is
+        checked immediately.
+        """
+        lost_claims = self._ports.count_lost_claims()
+        is_due = self._health.begin_check_if_due(self._policy.interval_ms)
+        if not is_due and lost_claims == self._lost_claims:
             return
         if (coordinator := self._ports.coordinator) is not None:
             if not coordinator.is_responsible:
                 return
             await self._retained.read()
         await self._health.check_newest()
+        self._lost_claims = lost_claims
 
     def _on_saved(self, document: SnapshotSet) -> None:
         self._pruner.on_set_saved(document)

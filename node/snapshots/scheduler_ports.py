@@ -39,6 +39,8 @@ class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
     backup: ContinuousBackup | None = None
     # None in a cluster.
     resumption: Resumption | None = None
+    # Returns a single node's ``Ownership.lost_claims``.
+    count_lost_claims: Callable[[], int] = lambda: 0
 
     def age_ms(self, since: float) -> int:
         """Returns the milliseconds that have passed since a monotonic time."""

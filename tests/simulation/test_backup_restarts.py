@@ -489,3 +489,16 @@ def test_stale_listing_that_ends_at_a_stop_does_not_hide_the_next_run(world):
     list_all = store.list
     store.list = lambda *arguments: (each for each in list_all(*arguments) if each.key in listed)
     assert not head.covers(survey(store).head)
+
+
+def test_destination_that_is_replaced_under_a_running_node_gets_a_set_immediately(world):
+    """This happens if the backup's volume is mounted only after the node has started."""
+    world.begin()
+    with world.node() as node:
+        node.work()
+        node.wait()
+        world.destination.bucket.objects.clear()
+        for _ in range(3):
+            node.work()
+            node.wait()
+    world.check_restore()

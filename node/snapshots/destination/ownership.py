@@ -53,6 +53,8 @@ class Ownership:
     ) -> None:
         self.run = history.runs[-1]
         self.history = history
+        # How often this run's claim has vanished, as when a volume is mounted over the directory.
+        self.lost_claims = 0
         self._disk = disk
         self._url = url
         self._fingerprint = fingerprint
@@ -89,6 +91,8 @@ class Ownership:
             )
         if not self._is_recorded:
             raise SnapshotsUnavailable(_UNRECORDED)
+        if self._has_written and claimed != self._accepted:
+            self.lost_claims += 1
         if claimed != self._chain and (self._has_chains or claimed is not None):
             claim = ChainClaim(fingerprint=self._fingerprint, chain=self._chain)
             replace_claim(store, stored, claim)
