@@ -67,6 +67,7 @@ class ReplicaPositions(msgspec.Struct, frozen=True):
     digest: int = 0
     applied_epoch: int = 0
     tables_generation: int = 0
+    hashing_lsn: int = 0
 
 
 class Replica(Protocol):
@@ -394,7 +395,9 @@ def _news(report: ReplicaReport) -> tuple[int, ...]:
 def _report_of(slot: _Slot) -> ReplicaReport:
     positions = slot.replica.positions()
     report = slot.core.report(positions.applied_lsn, positions.durable_lsn)
-    report = replace(report, tables_generation=positions.tables_generation)
+    report = replace(
+        report, tables_generation=positions.tables_generation, hashing_lsn=positions.hashing_lsn
+    )
     if slot.core.meta.witnesses:
         report = replace(report, applied_epoch=positions.applied_epoch)
     if not positions.digest_lsn:

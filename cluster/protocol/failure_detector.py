@@ -93,6 +93,8 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     # Starts at 1 in each process, and increases whenever the replica gives up its tables. It is 0
     # if the release doesn't report it.
     tables_generation: int = 0
+    # The LSN for which a digest is being computed, or 0. Releases before 0.13.0 always send 0.
+    hashing_lsn: int = 0
 
 
 class BackupSettings(msgspec.Struct, frozen=True, array_like=True):

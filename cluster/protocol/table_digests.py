@@ -99,6 +99,12 @@ def live_replicas(
     return live
 
 
+def are_hashing(reports: Mapping[NodeId, ReplicaReport]) -> bool:
+    """Returns whether a comparison is unfinished, but no replica has missed it."""
+    lsns = {report.hashing_lsn or report.digest_lsn for report in reports.values()}
+    return len(lsns) == 1 and any(report.hashing_lsn for report in reports.values())
+
+
 def compare_tables(
     reports: Mapping[NodeId, ReplicaReport], leader: NodeId | None
 ) -> TablesComparison | None:

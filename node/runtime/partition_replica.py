@@ -135,6 +135,7 @@ class PartitionReplica:
         self.takeover_wait: Wait | None = None  # what blocks the current takeover
         self._has_unfinished_claim = False  # the register may be newer than this node knows
         self.digest = (0, 0)  # the LSN and table digest from the last comparison
+        self.hashing_lsn = 0  # the LSN of the digest that is being computed, if any
         self._tables_generation = 1
         self._repair: asyncio.Task[None] | None = None
         parts.processor.leader = parts.leader
@@ -260,6 +261,7 @@ class PartitionReplica:
             *self.digest,
             store.applied_epoch,
             self._tables_generation,
+            self.hashing_lsn,
         )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:

@@ -18,6 +18,7 @@ from perdure.cluster.protocol.node_names import names_of
 from perdure.cluster.protocol.table_digests import (
     ReplicaWatch,
     TablesComparison,
+    are_hashing,
     compare_replicas,
     live_replicas,
 )
@@ -49,8 +50,9 @@ TABLES_CHECK_MS = 1_000
 TABLES_REPEAT_MS = 600_000
 # A divergent replica delays its repair by this long, so that all nodes see the difference.
 TABLES_REPAIR_DELAY_MS = 10_000
-# How long `perdure log verify` waits for the digests of large tables.
-TABLES_COMPARISON_MS_MIN = 10_000  # the initial delay before the comparison is retried
+# How long `perdure log verify` waits for a replica that isn't computing its digest, before it first
+# repeats the comparison and before it gives up.
+TABLES_COMPARISON_MS_MIN = 10_000
 TABLES_COMPARISON_MS_MAX = 900_000
 
 
@@ -148,7 +150,7 @@ class TableComparer:
             return False
         replicas = live_replicas(self._plane.detector, partition, meta)
         latest, now = self._compared_at.get(partition), self._clock.monotonic()
-        if len(replicas) < 2 or partition in self._digests:
+        if len(replicas) < 2 or partition in self._digests or are_hashing(replicas):
             return False
         if latest is None and len(replicas) == len(meta.replicas.current):
             return True
@@ -181,16 +183,23 @@ class TableComparer:
             f"partition.{partition}.digest", self._compute(partition, lsn, snapshot, meta)
         )
         self._digests[partition] = task
+        self._report_hashing(partition, lsn)
         task.add_done_callback(partial(self._forget_digest, partition))
         task.add_done_callback(lambda _: snapshot.close())  # even if the task never started
 
     def _cancel_digest(self, partition: int) -> None:
-        if (task := self._digests.pop(partition, None)) is not None:
+        if (task := self._digests.get(partition)) is not None:
             task.cancel()
+            self._forget_digest(partition, task)
 
     def _forget_digest(self, partition: int, task: asyncio.Task[None]) -> None:
         if self._digests.get(partition) is task:
             del self._digests[partition]
+            self._report_hashing(partition, 0)
+
+    def _report_hashing(self, partition: int, lsn: int) -> None:
+        if (replica := self._replicas.get(partition)) is not None:
+            replica.hashing_lsn = lsn
 
     async def _compute(
         self, partition: int, lsn: int, snapshot: Snapshot, meta: bytes | None
@@ -219,9 +228,9 @@ async def compare_now(
 ) -> TablesComparison:
     """Compares the tables of all live replicas at an operator's request.
 
-    A replica may miss the ``CompareTables`` record while downloading tables, so the record is
-    appended repeatedly. Each new record restarts the hashing, which takes minutes for large tables.
-    The interval therefore doubles each time, so that the hashing can finish.
+    A replica may miss the ``CompareTables`` record while downloading tables, so the record is then
+    appended again. That restarts the hashing, which takes minutes for large tables. Releases before
+    0.13.0 don't report that they are hashing, so the interval doubles each time to let them finish.
 
     Raises:
         PartitionUnavailable: The tables can't be compared now. The message gives the reason.
@@ -237,7 +246,7 @@ async def compare_now(
     watch = ReplicaWatch(plane.detector, partition, meta)
     loop, patience_s = asyncio.get_running_loop(), TABLES_COMPARISON_MS_MIN / 1000
     try:
-        async with asyncio.timeout(TABLES_COMPARISON_MS_MAX / 1000):
+        async with asyncio.timeout(TABLES_COMPARISON_MS_MAX / 1000) as limit:
             while True:
                 await _begin_comparison(gateway, partition)
                 repeated_at, patience_s = loop.time() + patience_s, 2 * patience_s
@@ -247,6 +256,9 @@ async def compare_now(
                     comparison = compare_replicas(plane.detector, partition, meta)
                     if comparison is not None and comparison.lsn > before:
                         return watch.complete(comparison, meta)
+                    if are_hashing(live_replicas(plane.detector, partition, meta)):
+                        repeated_at = loop.time() + TABLES_COMPARISON_MS_MIN / 1000
+                        limit.reschedule(loop.time() + TABLES_COMPARISON_MS_MAX / 1000)
                     await asyncio.sleep(VERIFY_POLL_MS / 1000)
                 watch.observe(meta, is_overdue=True)
     except TimeoutError:

@@ -108,7 +108,7 @@ class BackupSettings(_message.Message):
     def __init__(self, destination: _Optional[int] = ..., key: _Optional[int] = ...) -> None: ...
 
 class ReplicaReport(_message.Message):
-    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch", "tables_generation")
+    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch", "tables_generation", "hashing_lsn")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
@@ -118,6 +118,7 @@ class ReplicaReport(_message.Message):
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     APPLIED_EPOCH_FIELD_NUMBER: _ClassVar[int]
     TABLES_GENERATION_FIELD_NUMBER: _ClassVar[int]
+    HASHING_LSN_FIELD_NUMBER: _ClassVar[int]
     partition: int
     role: Role
     epoch: int
@@ -127,7 +128,8 @@ class ReplicaReport(_message.Message):
     digest: int
     applied_epoch: int
     tables_generation: int
-    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ..., applied_epoch: _Optional[int] = ..., tables_generation: _Optional[int] = ...) -> None: ...
+    hashing_lsn: int
+    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ..., applied_epoch: _Optional[int] = ..., tables_generation: _Optional[int] = ..., hashing_lsn: _Optional[int] = ...) -> None: ...
 
 class Nominated(_message.Message):
     __slots__ = ("partition", "epoch")

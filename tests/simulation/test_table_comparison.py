@@ -9,8 +9,10 @@ from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
 from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.cluster.protocol.table_digests import TablesComparison, live_replicas
+from perdure.core.errors import PartitionUnavailable
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.engine.tables.objects import StateEntry
+from perdure.node.runtime import table_comparison
 from perdure.node.runtime.table_comparison import compare_now
 from perdure.storage.kv_store import Snapshot
 
@@ -74,6 +76,96 @@ def test_comparison_is_repeated_for_a_replica_that_has_missed_it() -> None:
     run(5, main)
 
 
+def test_requested_comparison_waits_for_large_tables(monkeypatch) -> None:
+    monkeypatch.setattr(table_comparison, "TABLES_COMPARISON_MS_MAX", 30_000)
+
+    async def main(loop: SimLoop) -> None:
+        cluster = await _start_steady(loop)
+        digests = list(map(_slow_down, cluster.lives(), (20, 5, 25)))
+        found = await _compare(cluster)
+        assert (found.right, found.wrong, found.skipped) == ((1, 2, 3), (), ())
+        assert digests == [[found.lsn]] * 3
+        assert loop.time() > 50
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+def test_requested_comparison_gives_up_on_a_replica_that_never_starts(monkeypatch) -> None:
+    monkeypatch.setattr(table_comparison, "TABLES_COMPARISON_MS_MAX", 30_000)
+
+    async def main(loop: SimLoop) -> None:
+        cluster = await _start_steady(loop)
+        stuck, *others = cluster.lives()
+        stuck.host.partitions[PARTITION].processor.on_comparison = lambda _, view: view.close()
+        for life in others:
+            _slow_down(life, 20)
+        with pytest.raises(PartitionUnavailable, match="not all replicas"):
+            await _compare(cluster)
+        assert loop.time() < 50
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+def test_routine_comparison_waits_for_a_slow_follower(monkeypatch) -> None:
+    monkeypatch.setattr(table_comparison, "TABLES_REPEAT_MS", 10_000)
+
+    async def main(loop: SimLoop) -> None:
+        cluster = await _start_steady(loop)
+        await _compare(cluster)
+        digests = _slow_down(_find_follower(cluster), 15)
+        for life in cluster.lives():
+            life.host.table_comparer._interval_ms = 60_000
+        await cluster.until(lambda: digests, "the next comparison begins")
+        await asyncio.sleep(55)
+        assert len(digests) == 1
+        assert life.host.table_comparer.result(PARTITION).lsn == digests[0]
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+async def _start_steady(loop: SimLoop) -> SimulatedCluster:
+    """Starts a cluster that has no faults, and compares its tables only on request."""
+    cluster = SimulatedCluster(loop, 4)
+    cluster.is_flaky = False
+    await cluster.start()
+    await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
+    for life in cluster.lives():
+        life.host.table_comparer._interval_ms = None
+    return cluster
+
+
+def _find_follower(cluster: SimulatedCluster) -> ClusterLife:
+    followers = (
+        life
+        for life in cluster.lives()[1:]
+        if PARTITION not in dict(life.host.plane.leaderships.led())
+    )
+    return next(followers)
+
+
+def _slow_down(life: ClusterLife, seconds: float) -> list[int]:
+    """Delays each read of a node's digests, and returns the LSNs of those that it begins."""
+    reader, processor = life.host.table_comparer._reader, life.host.partitions[PARTITION].processor
+    read, compute, begun = reader.run, processor.on_comparison, []
+
+    async def read_slowly(work):
+        await asyncio.sleep(seconds)
+        return await read(work)
+
+    def begin(lsn: int, snapshot: Snapshot) -> None:
+        begun.append(lsn)
+        compute(lsn, snapshot)
+
+    reader.run, processor.on_comparison = read_slowly, begin
+    return begun
+
+
 @pytest.mark.parametrize(
     ("event", "is_older", "outcome"),
     [
@@ -94,11 +186,7 @@ def test_comparison_reports_a_replica_that_lost_its_tables(
         await cluster.start()
         await cluster.until(lambda: _is_whole(cluster), "all nodes have the tables")
         await _compare(cluster)
-        victim = next(
-            life
-            for life in cluster.lives()[1:]
-            if PARTITION not in dict(life.host.plane.leaderships.led())
-        )
+        victim = _find_follower(cluster)
         node = victim.host.identity.node_id
         if is_older:
             await _omit_generation(cluster, victim)
