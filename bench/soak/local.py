@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.polling import until
-from tests.system.chaos.cluster_view import ADMIN
+from tests.system.chaos.cluster_view import ADMIN, COMPARED_SECONDS
 from tests.system.namespaces.machine import (
     NamespaceError,
     check_requirements,
@@ -29,6 +29,8 @@ from bench.soak.timeline import VIOLATION, Timeline
 from bench.soak.usage import Sampler, read_backup_lag
 
 _CLUSTER_COLUMNS = ("node-1 metadata MB", "node-1 metadata fds", "log records")
+# Nodes compare their tables in the background, so each partition gets this much longer to finish.
+_SECONDS_PER_STORED = 0.0005
 
 
 def soak(node_count: int, minutes: float, rate: float | None, seed: int, stored: int) -> int:
@@ -75,7 +77,8 @@ async def _run(cluster: SoakCluster, minutes: float, rate: float | None, count: 
             await check_ledger(cluster.ledger, load, timeline)
         if len(cluster.nodes) > 1:
             with timeline.recording(VIOLATION, "comparing the replicas"):
-                segments = await cluster.compare_replicas(timeline.expect)
+                timeout_s = COMPARED_SECONDS + count * _SECONDS_PER_STORED
+                segments = await cluster.compare_replicas(timeline.expect, timeout_s)
                 timeline.note(f"compared the replicas of {segments} log segments")
         cluster.check_alive()
         with timeline.recording(VIOLATION, "restoring the backup"):

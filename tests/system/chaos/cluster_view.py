@@ -14,7 +14,7 @@ from tests.system.namespaces.machine import Container
 INGRESS = 8080
 ADMIN = 9070
 _GLANCE_SECONDS = 3.0
-_COMPARED_SECONDS = 60.0
+COMPARED_SECONDS = 60.0
 # Timeout for a complete recovery after the end of a fault.
 _HEALED_SECONDS = 300.0
 
@@ -84,7 +84,9 @@ class ClusterView(ABC):
     def others_admin_port(self, node: Container) -> int:
         return next(item for item in self._present() if item is not node).ports[ADMIN]
 
-    async def compare_replicas(self, expect: Callable[[bool, str], None]) -> int:
+    async def compare_replicas(
+        self, expect: Callable[[bool, str], None], timeout_s: float = COMPARED_SECONDS
+    ) -> int:
         """Checks that the replicas of each log are equal and complete.
 
         A record may be on no replica only if it is durable in all tables, because two disks may
@@ -98,7 +100,7 @@ class ClusterView(ABC):
             response = await request(port, "POST", path)
             if not _is_verified(response):
                 poll = partial(request, port, "GET", path)
-                response = await until(poll, _is_verified, timeout=_COMPARED_SECONDS)
+                response = await until(poll, _is_verified, timeout=timeout_s)
             found = response.json()
             response = await request(port, "GET", f"/perdure/partitions/{log['partition']}")
             in_tables = min(replica["durable_lsn"] for replica in response.json()["replicas"])
