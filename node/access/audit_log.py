@@ -87,9 +87,10 @@ class AuditLog:
         self._is_idle = asyncio.Event()
         self._is_idle.set()
         self._has_grown = asyncio.Event()
+        self._has_finished_batch = asyncio.Event()
         self._rejections = RepeatedEvents[Event](AUDIT_REJECTION_MS, AUDIT_KINDS_MAX)
         self._reads = RepeatedEvents[Event](AUDIT_READ_MS, AUDIT_KINDS_MAX)
-        self._line_count = self._failure_count = 0
+        self._event_count = self._line_count = self._failure_count = 0
         self.problem = ""
         """The reason why the last write failed, or an empty string if it succeeded."""
         self.publish_problem = ""
@@ -169,7 +170,15 @@ class AuditLog:
     # --- Reading --------------------------------------------------------------------------------
 
     async def run_reader(self, job: Callable[[], T]) -> T:
-        """Runs a blocking read on a separate thread, so that audit writes aren't delayed."""
+        """Runs a blocking read on a separate thread, so that audit writes aren't delayed.
+
+        The read first waits for the events that are already queued. Otherwise it could miss the
+        outcome of a request that has been answered.
+        """
+        queued = self._event_count
+        while self._line_count + self._failure_count < queued:
+            self._has_finished_batch.clear()
+            await self._has_finished_batch.wait()
         return await run_in_executor(self._reader, job)
 
     @property
@@ -237,11 +246,13 @@ class AuditLog:
         if self._is_closed:
             return
         self._waiting.append((event, written))
+        self._event_count += 1
         if self._is_idle.is_set():
             self._write_waiting()
 
     def _write_waiting(self) -> None:
         """Hands all queued events to the writer thread, or marks the log idle if there are none."""
+        self._has_finished_batch.set()
         batch, self._waiting = self._waiting, []
         if not batch:
             self._is_idle.set()

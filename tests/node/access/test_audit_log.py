@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 from errno import EIO, EMFILE, ENOSPC
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ from tests.support.polling import until
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.clock import SystemClock
 from perdure.core.errors import AuditUnwritable
-from perdure.core.executor import SingleThreadExecutor
+from perdure.core.executor import SingleThreadExecutor, run_in_executor
 from perdure.node.access import audit_log
 from perdure.node.access.audit import AuditedRequest, Verifier
 from perdure.node.access.audit_file import AuditFiles, list_files
@@ -77,6 +78,33 @@ def test_change_is_on_disk_before_it_begins(tmp_path: Path) -> None:
     ended, lost = lines_in(tmp_path)[-2:]
     assert (ended["of"], ended["outcome"], ended["on"]) == (4, 200, "3")
     assert (lost["of"], lost["outcome"]) == (5, 499)
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_read_waits_for_the_outcome_of_an_answered_request(tmp_path, monkeypatch, is_written):
+    def append_slowly(files, events):
+        assert is_released.wait(10)
+        if not is_written:
+            raise OSError(ENOSPC, "no space")
+        return append(files, events)
+
+    async def read():
+        audit = await opened(tmp_path)
+        numbers = [await audit.begin(audited()) for _ in range(2)]
+        monkeypatch.setattr(AuditFiles, "append", append_slowly)
+        for number in numbers:  # the second outcome is queued behind the first
+            audit.end(audited(), number, 404)
+        reading = asyncio.create_task(audit.run_reader(lambda: lines_in(tmp_path)))
+        await asyncio.sleep(0)
+        await run_in_executor(audit._reader, lambda: None)  # ends after any read that has begun
+        is_released.set()
+        lines = await reading
+        await audit.aclose()
+        return lines
+
+    append, is_released = AuditFiles.append, threading.Event()
+    outcomes = [line["outcome"] for line in asyncio.run(read())[2:]]
+    assert outcomes == ([404, 404] if is_written else [])
 
 
 def test_refusals_and_reads_are_gathered(tmp_path: Path) -> None:

@@ -126,9 +126,6 @@ def test_sign_ins_are_recorded(closed_node: RunningNode) -> None:
 @pytest.mark.slow
 def test_log_is_shown_and_exported(closed_node: RunningNode) -> None:
     ask(closed_node, "PATCH", "/services/Other", {"public": True})
-    wait_for(
-        lambda: text_of(closed_node), lambda text: '"on":"Other public=true","outcome"' in text
-    )
     shown = ask(closed_node, "GET", "/perdure/audit?limit=1&text=Other").json()["lines"]
     assert [(line["did"], line["outcome"]) for line in shown] == [("update_service", 404)]
     verifier = Verifier()

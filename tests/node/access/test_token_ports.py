@@ -205,10 +205,7 @@ def test_sign_in_ends_in_the_browser_where_it_began(node: RunningNode, issuer: O
     ended = ada.send("GET", back)
     assert (ended.status, ended.headers["location"]) == (303, f"{ada.origin}/ui/")
     admin = _bearer(issuer, groups=["platform"])
-    recorded = wait_for(
-        lambda: node.admin("GET", "/perdure/audit?text=sign_in", headers=admin).json()["lines"],
-        lambda lines: bool(lines),
-    )
+    recorded = node.admin("GET", "/perdure/audit?text=sign_in", headers=admin).json()["lines"]
     assert [(line["who"], line["outcome"]) for line in recorded] == [("oidc/corp/ada", 303)]
 
 
