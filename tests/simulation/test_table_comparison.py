@@ -120,9 +120,12 @@ def test_routine_comparison_waits_for_a_slow_follower(monkeypatch) -> None:
         for life in cluster.lives():
             life.host.table_comparer._interval_ms = 60_000
         await cluster.until(lambda: digests, "the next comparison begins")
-        await asyncio.sleep(55)
+        comparer = life.host.table_comparer
+        await cluster.until(
+            lambda: (found := comparer.result(PARTITION)) and found.lsn == digests[0],
+            "that comparison ends",
+        )
         assert len(digests) == 1
-        assert life.host.table_comparer.result(PARTITION).lsn == digests[0]
         for life in cluster.lives():
             await life.machine.end("kill")
 
