@@ -22,6 +22,7 @@ METRICS = 5122
 S3 = 8333
 PARTITIONS = 6  # Three nodes share one machine.
 _STOP_SECONDS = 120.0
+_RESTORE_SECONDS = 900.0  # A million stored invocations take about three minutes.
 _RESTORE_FROM = "PERDURE_CLUSTER__RESTORE_FROM"
 # A set of a million invocations can take over a minute under load, and so can counting them.
 _LARGE_TABLES = {"PERDURE_SNAPSHOTS__INTERVAL": "3m", "PERDURE_QUERY__TIMEOUT": "1h"}
@@ -63,7 +64,7 @@ class SoakCluster(ClusterView):
             node.environment.pop(_RESTORE_FROM, None)
 
     async def wait_serving(self) -> None:
-        await self.wait_healed()
+        await self.wait_healed(_RESTORE_SECONDS)
         await self._wait_released()
 
     async def restart(self, node: Container) -> None:
