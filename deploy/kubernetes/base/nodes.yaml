@@ -45,7 +45,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: perdure }
       containers:
         - name: perdure
-          image: perdure:0.13.0
+          image: perdure:0.14.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }

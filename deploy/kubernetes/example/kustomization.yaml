@@ -14,7 +14,7 @@ components:
 
 # The image in your registry. Changing the tag triggers a rolling upgrade.
 images:
-  - { name: perdure, newName: registry.example.com/perdure, newTag: 0.13.0 }
+  - { name: perdure, newName: registry.example.com/perdure, newTag: 0.14.0 }
 
 # Settings for all nodes (see docs/configuration.md). Changing them triggers a rolling restart.
 configMapGenerator:

@@ -120,8 +120,8 @@ def test_claim_of_a_chain_keeps_its_released_name_and_fields(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("release", "part"),
     [
-        *((release, "chain") for release in ("0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0")),
-        *((release, "cluster-chain") for release in ("0.10.0", "0.11.0", "0.12.0")),
+        *((f"0.{minor}.0", "chain") for minor in range(8, 14)),
+        *((f"0.{minor}.0", "cluster-chain") for minor in range(10, 14)),
     ],
 )
 def test_increments_are_read_and_written_in_the_released_format(

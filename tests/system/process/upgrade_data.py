@@ -5,8 +5,9 @@ directory of a node that was killed with invocations in every state; ``sets``: i
 ``chain``: its continuous backup (from release 0.8.0 on); ``cluster``: the same node as the first
 one of a cluster; ``cluster-chain``: the continuous backup of three nodes with the same invocations
 (from release 0.10.0 on). From release 0.11.0 on, some invocations have continued from a failure,
-and from 0.12.0 on, a failed workflow is archived. The test passes five minutes later, when the
-longest timer is due.
+and from 0.12.0 on, a failed workflow is archived. From 0.13.0 on, the tables have sorted runs, and
+``chain`` was resumed after a clean stop and after a crash. The test passes five minutes later, when
+the longest timer is due.
 """
 
 import asyncio
@@ -24,6 +25,7 @@ from tests.support.command_line import run_perdure
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 from tests.support.server_process import ServerProcess
+from tests.support.sorted_runs import directory_in
 from tests.system.process.backups import wait_backed_up
 
 # As long as a directory is to be of use: results must not expire.
@@ -31,6 +33,12 @@ RETENTION = "36500d"
 PAUSED_AFTER = 2
 SECRET = "a secret of tests alone"
 _SOCKETS = shutil.ignore_patterns("socket", "*.sock")
+# These tables are too small for sorted runs, which every node in production has.
+_WITH_RUNS = (
+    sys.executable,
+    "-c",
+    "import perdure.__main__ as m, tests.support.sorted_runs as s; s.force_runs(); m.main()",
+)
 
 
 class UpgradeServices(ManagedProcess):
@@ -54,8 +62,8 @@ async def statuses(port: int) -> dict[str, str]:
     return {row["target"]: row["status"] for row in found}
 
 
-async def fill(server: ServerProcess, services: UpgradeServices) -> None:
-    """Brings invocations into every state."""
+async def _fill(server: ServerProcess, services: UpgradeServices) -> None:
+    """Brings invocations into every unfinished state."""
     ingress, admin = server.ingress_port, server.admin_port
     await wait_listening(services, services.port)
     await server.register(services.port)
@@ -83,8 +91,6 @@ async def fill(server: ServerProcess, services: UpgradeServices) -> None:
     await post_json(ingress, "/Stock/milk/add/send", 1)  # pending: behind the key
     await post_json(ingress, f"/Stock/tea/add/send?delay={RETENTION}", 1)  # scheduled
     await _wait(admin, "Bank/audit", "paused")
-    await _fail_and_continue(server, services)
-    await _fail_and_expire(server)
 
 
 async def _fail_and_continue(server: ServerProcess, services: UpgradeServices) -> None:
@@ -139,7 +145,7 @@ def server_flags(bucket: Path) -> list[str]:
 
 
 async def _record(folder: Path, environment: dict[str, str]) -> None:
-    server = ServerProcess(folder, flags=server_flags(folder / "bucket"))
+    server = ServerProcess(folder, flags=server_flags(folder / "bucket"), command=_WITH_RUNS)
     server.environment.update(environment)
     services = UpgradeServices(folder)
     try:
@@ -147,11 +153,18 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         server.start()
         await server.wait_healthy()
         await wait_backed_up(server.admin_port)  # so that all invocations are in increments
-        await fill(server, services)
+        await _fill(server, services)
+        server.terminate()
+        await _resume_backup(server)
+        await _fail_and_continue(server, services)
+        server.kill()
+        await _resume_backup(server)
+        await _fail_and_expire(server)
         await wait_backed_up(server.admin_port)
         shutil.copytree(folder / "bucket", folder / "chain")
         assert (await post_json(server.admin_port, "/perdure/snapshots", {})).status == 200
         server.kill()
+        assert any(directory_in(path.parent).runs for path in server.data.rglob("data.mdb"))
         shutil.copytree(server.data, folder / "node", ignore=_SOCKETS)
         server.start()  # a clean stop, and then the first node of a cluster
         await server.wait_healthy()
@@ -169,6 +182,18 @@ async def _record(folder: Path, environment: dict[str, str]) -> None:
         services.close()
 
 
+async def _resume_backup(server: ServerProcess) -> None:
+    """Starts a node again, and waits until it has resumed its chain of increments."""
+
+    def count_resumptions() -> int:
+        return server.log_path.read_text().count("snapshots.backup.resumed")
+
+    before = count_resumptions()
+    server.start()
+    await server.wait_healthy()
+    await until(lambda: count_resumptions() > before, details=server.log_tail)
+
+
 async def _record_cluster_chain(folder: Path, environment: dict[str, str]) -> None:
     cluster = Cluster(folder, environment)
     for node in cluster.nodes:
@@ -179,7 +204,9 @@ async def _record_cluster_chain(folder: Path, environment: dict[str, str]) -> No
         cluster.start()
         await cluster.wait_healthy()
         await wait_backed_up(first.admin_port)  # so that all invocations are in increments
-        await fill(first, services)
+        await _fill(first, services)
+        await _fail_and_continue(first, services)
+        await _fail_and_expire(first)
         await asyncio.gather(*(wait_backed_up(node.admin_port) for node in cluster.nodes))
         for node in cluster.nodes:
             node.kill()

@@ -39,7 +39,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: perdure:0.13.0
+              image: perdure:0.14.0
               securityContext:
                 allowPrivilegeEscalation: false
                 capabilities: { drop: [ALL] }

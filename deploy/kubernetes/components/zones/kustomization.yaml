@@ -12,7 +12,7 @@ patches:
         path: /spec/template/spec/initContainers
         value:
           - name: zone
-            image: perdure:0.13.0
+            image: perdure:0.14.0
             command:
               - python
               - -c
