@@ -1,1 +1,0 @@
-"""Backward-compatible aliases for modules in ``perdure.cli``."""
