@@ -4,9 +4,9 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from perdure.access.caller import EVERYTHING, Caller
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.clock import Clock
-from perdure.node.access.caller import EVERYTHING, Caller
 from perdure.node.config.model import Config
 from perdure.node.config.values import Address
 from perdure.server.listeners import HttpListeners

@@ -15,10 +15,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from perdure.access.authenticator import Authenticator
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError
 from perdure.core.unix_sockets import ADMIN_SOCKET
-from perdure.node.access.authenticator import Authenticator
 from perdure.node.ingress import responses
 from perdure.node.ingress.public_routes import CONNECT
 from perdure.web.exchange import Application, Exchange

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
+from perdure.access.authenticator import Authenticator, OnHead
 from perdure.admin.metrics.listener_statistics import Listener, ListenerStatistics
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import LAST_REQUEST_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import spawn_critical
-from perdure.node.access.authenticator import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.values import Address
@@ -193,7 +193,7 @@ class HttpListeners:
 
     async def open_socket(self, application: Guarded) -> None:
         """Serves the admin API on the socket that ``hold_socket`` has bound, if there is one."""
-        from perdure.node.access.local_user import admit_local_user
+        from perdure.access.local_user import admit_local_user
 
         held, self._held_socket = self._held_socket, None
         if self._socket is None or held is None:

@@ -5,9 +5,9 @@ from pathlib import Path
 import msgspec
 
 import perdure
+from perdure.access.port_auth import PortAuthenticators
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
-from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.runtime.base import Runtime
 
 log = structured_logging.logger("node")

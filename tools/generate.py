@@ -25,7 +25,7 @@ _PAGES = {
 REWRITING_TESTS = (
     "tests/compatibility/contracts",
     "tests/compatibility/golden",
-    "tests/node/access/test_permissions.py",
+    "tests/access/test_permissions.py",
     "tests/repository/test_install.py",
 )
 

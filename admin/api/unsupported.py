@@ -1,9 +1,9 @@
 """Routes that return a clear error for Restate features that perdure doesn't support."""
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import NotImplementedHere
-from perdure.node.access.permissions import Permission
 
 ROUTES = Routes("not here")
 

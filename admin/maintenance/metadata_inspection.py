@@ -5,6 +5,8 @@ from typing import Protocol, cast, runtime_checkable
 
 import msgspec
 
+from perdure.access import sessions
+from perdure.access.audit import MISSED_ERASURES_KEY
 from perdure.cluster.control.membership import PARTITIONS_PREFIX
 from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.metadata.raft.configuration import QUORUM_KEY, Quorums
@@ -14,8 +16,6 @@ from perdure.cluster.protocol.membership import CLUSTER_KEY, NODES_PREFIX, Clust
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.core.errors import MetadataUnavailable, NotFound
 from perdure.core.structured_logging import logger
-from perdure.node.access import sessions
-from perdure.node.access.audit import MISSED_ERASURES_KEY
 from perdure.node.workers import hash_seed_store
 
 log = logger("metadata")

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.access.audit_log import AuditLog
+from perdure.access.port_auth import PortAuthenticators
 from perdure.admin.maintenance.worker_watch import WorkerWatch
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.transport.interface import Transport
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.task_supervisor import Supervisor
-from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.config.model import Config
 from perdure.node.ingress.application import IngressApplication
 from perdure.node.invoker.clients.discovery import Discovery

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator
 
 import perdure
+from perdure.access.authenticator import PortStatistics
 from perdure.admin.maintenance.checks.problems import count_findings
 from perdure.admin.metrics import (
     cluster_metrics,
@@ -36,7 +37,6 @@ from perdure.admin.metrics.stream_metrics import collect_streams
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.limits import STATISTICS_ROWS_PER_DAY_MAX
 from perdure.engine.tables.schedules import RunStatus
-from perdure.node.access.authenticator import PortStatistics
 from perdure.node.invoker.attempt_stats import AttemptEnd, AttemptStatistics
 from perdure.node.partition.outcome_counts import OutcomeCounts
 from perdure.node.schedules.statistics import ScheduleStatistics

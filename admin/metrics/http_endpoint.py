@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.access.authenticator import Authenticator, check_permission, rejection_headers
+from perdure.access.permissions import Permission
 from perdure.core.errors import BodyTooLarge, MethodNotAllowed, NotFound, PerdureError
 from perdure.core.executor import Executor
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import spawn_critical
-from perdure.node.access.authenticator import Authenticator, check_permission, rejection_headers
-from perdure.node.access.permissions import Permission
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 import msgspec
 
+from perdure.access.permissions import Grant
 from perdure.admin.sql.local_tables import LocalTables
 from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.remote_scan_client import RemoteReadView, open_all
@@ -41,7 +42,6 @@ from perdure.core.limits import (
     ROUTE_RETRY_MS_MAX,
 )
 from perdure.core.retry import Backoff
-from perdure.node.access.permissions import Grant
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_directory import LeaderDirectory
 from perdure.node.registry.model import Registry

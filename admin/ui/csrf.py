@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from perdure.access.register import AuthMode
 from perdure.core.errors import CrossSiteRequest
-from perdure.node.access.register import AuthMode
 from perdure.node.config.enums import UiMode
 from perdure.node.config.model import Config
 from perdure.web.codec_interface import Headers

@@ -162,9 +162,9 @@ async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -
     ``names`` lists the lost nodes. Nothing changes in a dry run, or if a majority of the voters has
     survived.
     """
+    from perdure.access.local_user import user_name
     from perdure.core.entropy import SystemEntropy
     from perdure.core.task_supervisor import Supervisor
-    from perdure.node.access.local_user import user_name
     from perdure.node.bootstrap.advertised_address import advertised_addresses
     from perdure.node.bootstrap.cluster_bootstrap import ClusterBootstrap
     from perdure.node.bootstrap.promotion import find_data_directory

@@ -9,11 +9,11 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from perdure.access.keys import SECRET_BITS, digest_of, format_digest, make_key
+from perdure.access.permissions import Grant
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.secret import Secret
-from perdure.node.access.keys import SECRET_BITS, digest_of, format_digest, make_key
-from perdure.node.access.permissions import Grant
 
 
 def make_entry(name: str, grant: Grant, lifetime_ms: int | None) -> tuple[str, Secret[str]]:

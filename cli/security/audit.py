@@ -6,12 +6,12 @@ from pathlib import Path
 import click
 import msgspec
 
+from perdure.access.audit import Head, Line, Verifier
 from perdure.cli.admin_client import AdminClient, rows_of
 from perdure.cli.completion import complete_file
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_table, print_message, style
 from perdure.core.errors import UnexpectedAnswer
-from perdure.node.access.audit import Head, Line, Verifier
 
 _EXPORT = "/perdure/audit/export"
 _HIDDEN = {"seq", "of", "chain"}

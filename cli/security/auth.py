@@ -6,6 +6,8 @@ from typing import cast
 
 import click
 
+from perdure.access.keys import PREFIX
+from perdure.access.permissions import Role, make_grant
 from perdure.admin.api.http.parameters import parse_time
 from perdure.cli.admin_client import AdminClient, Document, path_to, rows_of
 from perdure.cli.browser import open_page, ui_url
@@ -28,8 +30,6 @@ from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, SESSION_MS
 from perdure.core.text_files import decode_text
-from perdure.node.access.keys import PREFIX
-from perdure.node.access.permissions import Role, make_grant
 
 # The lifetime of a `perdure auth login` link, which is meant to be opened immediately.
 LOGIN_LINK_MS = 60_000

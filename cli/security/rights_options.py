@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import click
 
+from perdure.access.permissions import Permission, Role, make_grant
 from perdure.cli.admin_client import Document
-from perdure.node.access.permissions import Permission, Role, make_grant
 
 
 def names(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str]:

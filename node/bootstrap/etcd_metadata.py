@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from perdure.access.store import create_access
 from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.control.membership import provision
 from perdure.cluster.metadata.etcd import EtcdMetadata, EtcdSettings
@@ -11,7 +12,6 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.secret import Secret
 from perdure.core.text_files import read_utf8
-from perdure.node.access.store import create_access
 from perdure.node.config.model import Config
 
 

@@ -7,6 +7,7 @@ was swapped, cloned or rolled back (see ``cluster/protocol/disk_generation.py``)
 
 import msgspec
 
+from perdure.access.store import create_access
 from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.disk_generation import StartDecision, check_generation
@@ -20,7 +21,6 @@ from perdure.cluster.protocol.membership import (
 )
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryDamaged, MetadataConflict, MetadataRegressed
-from perdure.node.access.store import create_access
 from perdure.node.runtime.identity import Identity
 from perdure.storage.data_directory import (
     DIRECTORY_FORMAT_VERSION,

@@ -11,6 +11,7 @@ import asyncio
 
 import msgspec
 
+from perdure.access.audit import PENDING_FILE, AuditedRequest
 from perdure.cluster.control.presence import check_silent
 from perdure.cluster.metadata.raft.member_storage import encode_backup
 from perdure.cluster.metadata.raft.stored_registers import read_stored_copy
@@ -21,7 +22,6 @@ from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MembershipRefused
 from perdure.core.task_supervisor import RestartRequested, Supervisor
-from perdure.node.access.audit import PENDING_FILE, AuditedRequest
 from perdure.node.bootstrap.metadata_quorum import MetadataMember
 from perdure.node.bootstrap.recovery_messages import AdoptQuorum, GetSurvey, QuorumAdopted, Survey
 from perdure.storage.data_directory import read_marker

@@ -10,6 +10,9 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from perdure.access.caller import NO_LIMITS
+from perdure.access.recorded_headers import RecordedHeaders
+from perdure.access.throttle import Throttle
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, BodyTooLarge, PerdureError
@@ -17,9 +20,6 @@ from perdure.core.ids import InvocationId
 from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.invocations import HandlerKind, Result
-from perdure.node.access.caller import NO_LIMITS
-from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.throttle import Throttle
 from perdure.node.ingress import responses
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.pending_requests import Pending

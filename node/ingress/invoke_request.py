@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Protocol
 from urllib.parse import parse_qsl
 
+from perdure.access.recorded_headers import RecordedHeaders
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed
@@ -21,7 +22,6 @@ from perdure.engine.tables.invocations import (
     Source,
     SourceKind,
 )
-from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.content_types import check_input
 from perdure.node.ingress.delays import parse_delay_ms
 from perdure.node.ingress.routes import Call, normalize

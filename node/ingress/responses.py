@@ -11,12 +11,12 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from perdure.access.authenticator import rejection_headers
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.core.errors import MethodNotAllowed, PerdureError
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.invocations import Failure, Result
-from perdure.node.access.authenticator import rejection_headers
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
 

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 import msgspec
 
+from perdure.access.authenticator import check_permission
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.core.errors import MethodNotAllowed, NotFound, PerdureError
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.engine.tables.streams import JSON
-from perdure.node.access.authenticator import check_permission
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.stream_requests import STREAMS, ControlPath
 from perdure.node.ingress.stream_responses import add_browser_headers

@@ -8,9 +8,9 @@ import re
 from collections.abc import Collection, Iterator
 from difflib import get_close_matches
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.core.errors import NotFound
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.ingress.routes import OTHER_PORT, Call
 from perdure.node.registry.catalogue import Catalogue
 

@@ -3,9 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.engine.tables.invocations import Failure, Target
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.proto.step_errors import TRACEBACK
 
 # The SDK stores an error's class and fields in its metadata. A Django task's traceback is a field.

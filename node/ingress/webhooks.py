@@ -9,6 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from perdure.access.authenticator import check_permission
+from perdure.access.permissions import Permission
+from perdure.access.recorded_headers import RecordedHeaders
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
@@ -23,9 +26,6 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.commands import Invoke, Signal
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.access.authenticator import check_permission
-from perdure.node.access.permissions import Permission
-from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.public_routes import WEBHOOKS
 from perdure.node.ingress.webhook_events import check_readable, read_event

@@ -9,8 +9,8 @@ from typing import Protocol
 
 import msgspec
 
+from perdure.access.recorded_headers import RecordedHeaders
 from perdure.engine.commands.commands import Invoke, Signal
-from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.webhooks.delivery import WebhookDelivery
 from perdure.web.exchange import Exchange
 

@@ -7,16 +7,16 @@ worker. Instead, the credentials that it last presented are checked again.
 from collections.abc import Iterable
 from contextlib import suppress
 
+from perdure.access.authenticator import Authenticator, check_permission
+from perdure.access.caller import ANONYMOUS, Caller
+from perdure.access.evidence import CertificateEvidence
+from perdure.access.permissions import Permission
 from perdure.core.errors import (
     CredentialsMissing,
     CredentialsRefused,
     IssuerUnavailable,
     TooManyRequests,
 )
-from perdure.node.access.authenticator import Authenticator, check_permission
-from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.evidence import CertificateEvidence
-from perdure.node.access.permissions import Permission
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.exchange import Exchange
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.core.errors import Conflict
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from perdure.access.evidence import Evidence
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
@@ -17,7 +18,6 @@ from perdure.cluster.transport.interface import Respond, Transport
 from perdure.cluster.transport.pipe_relay import PipeRelay
 from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.clock import Clock
-from perdure.node.access.evidence import Evidence
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.codec_interface import Headers
 from perdure.web.relay import Relay

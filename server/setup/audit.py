@@ -7,15 +7,15 @@ from typing import Protocol
 
 import msgspec
 
+from perdure.access.audit import PENDING_FILE, AuditedRequest
+from perdure.access.audit_file import AuditFiles
+from perdure.access.audit_log import AuditLog, HeadRegister
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import AuditUnwritable
 from perdure.core.executor import Executor
-from perdure.node.access.audit import PENDING_FILE, AuditedRequest
-from perdure.node.access.audit_file import AuditFiles
-from perdure.node.access.audit_log import AuditLog, HeadRegister
 from perdure.node.config.enums import AuditDestination
 from perdure.node.config.model import Config
 from perdure.storage.disk import OsDisk

@@ -3,19 +3,19 @@
 from collections.abc import Iterator
 from functools import partial
 
+from perdure.access.authenticator import Authenticator
+from perdure.access.file_digests import FileDigests
+from perdure.access.last_used import KeyUse
+from perdure.access.lazy_identities import LazyIdentities, Start
+from perdure.access.port_auth import PortAuthenticators
+from perdure.access.recorded_headers import RecordedHeaders
+from perdure.access.register import Access, AuthMode, Port
+from perdure.access.rules import Issuer
+from perdure.access.store import AccessStore
 from perdure.cluster.metadata.register_store import Registers
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.structured_logging import logger
-from perdure.node.access.authenticator import Authenticator
-from perdure.node.access.file_digests import FileDigests
-from perdure.node.access.last_used import KeyUse
-from perdure.node.access.lazy_identities import LazyIdentities, Start
-from perdure.node.access.port_auth import PortAuthenticators
-from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.register import Access, AuthMode, Port
-from perdure.node.access.rules import Issuer
-from perdure.node.access.store import AccessStore
 from perdure.node.config.enums import MetricsAccess
 from perdure.node.config.model import Config
 
@@ -34,7 +34,7 @@ def make_authenticators(
     if config.auth.access_file is None:
         store = AccessStore(metadata, digests=digests)
     else:  # Imported only when needed, to keep startup fast.
-        from perdure.node.access.access_file import AccessFile
+        from perdure.access.access_file import AccessFile
 
         store = AccessStore(metadata, AccessFile(config.auth.access_file), digests)
         store.on_file_change = partial(_warn_about_ignored_entries, config)

@@ -1,6 +1,6 @@
 """Sets up the partition runtime and other components that only cluster nodes need."""
 
-from perdure.node.access.store import AccessStore
+from perdure.access.store import AccessStore
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.cluster_runtime import ClusterPorts, ClusterRuntime

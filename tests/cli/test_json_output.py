@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from perdure.access.audit import AuditedRequest, Event, Head, seal
 from perdure.cli.invocations.streams import _Printer
 from perdure.cli.output import emit_json
-from perdure.node.access.audit import AuditedRequest, Event, Head, seal
 
 TEXT = "Zoë 東京\x1b\x7f\\\x9b\u202e\u2028\U000e0041"
 

@@ -7,9 +7,9 @@ import pytest
 from tests.cli.terminal import Terminal
 
 from perdure import Client, SyncClient
+from perdure.access.rules import check_issuer_url
 from perdure.core.errors import PerdureError
 from perdure.core.http_urls import check_http_url, complete_http_url
-from perdure.node.access.rules import check_issuer_url
 from perdure.node.registry.edits import normalize_uri
 from perdure.node.sources.settings import split_sink, split_source
 from perdure.sdk.serving.connecting import check_url

@@ -7,10 +7,10 @@ from pathlib import Path
 import click
 import pytest
 
+from perdure.access.access_file import AccessFile
 from perdure.cli.integrations.schedules import _read_schedules
 from perdure.cli.options import read_token
 from perdure.cluster.transport.authentication import read_secret as read_cluster_secret
-from perdure.node.access.access_file import AccessFile
 from perdure.node.config.loader import load
 from perdure.node.webhooks.secrets import read_secret
 from perdure.sdk.serving.server_route import credentials

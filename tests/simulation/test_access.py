@@ -12,13 +12,10 @@ import pytest
 from tests.cluster.metadata.simulated_quorum import OUTSIDER, SimQuorum, run_scenario
 from tests.simulation.harness import seeds
 
-from perdure.cluster.protocol.log_types import NodeId
-from perdure.core.errors import CredentialsRefused, MetadataUnavailable
-from perdure.core.limits import REGISTER_REFRESH_MS
-from perdure.node.access.authenticator import Authenticator
-from perdure.node.access.keys import digest_of, make_key
-from perdure.node.access.permissions import make_grant
-from perdure.node.access.register import (
+from perdure.access.authenticator import Authenticator
+from perdure.access.keys import digest_of, make_key
+from perdure.access.permissions import make_grant
+from perdure.access.register import (
     Access,
     ApiKey,
     AuthMode,
@@ -28,7 +25,10 @@ from perdure.node.access.register import (
     remove_key,
     set_auth_mode,
 )
-from perdure.node.access.store import AccessStore, create_access
+from perdure.access.store import AccessStore, create_access
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.core.errors import CredentialsRefused, MetadataUnavailable
+from perdure.core.limits import REGISTER_REFRESH_MS
 
 OLD, NEW = make_key(1), make_key(2)
 FOLLOWS_WITHIN_S = REGISTER_REFRESH_MS / 1000

@@ -3,6 +3,10 @@
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.authenticator import Authenticator
+from perdure.access.permissions import Permission, PublicAccess
+from perdure.access.register import Access, AuthMode, Port, set_auth_mode
+from perdure.access.unidentified_callers import UnidentifiedCallers
 from perdure.admin.api.auth.api_keys import GrantedPermissions, permissions_json
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
@@ -10,10 +14,6 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.core.errors import BadRequest, Conflict
-from perdure.node.access.authenticator import Authenticator
-from perdure.node.access.permissions import Permission, PublicAccess
-from perdure.node.access.register import Access, AuthMode, Port, set_auth_mode
-from perdure.node.access.unidentified_callers import UnidentifiedCallers
 
 _ACCESS_PATH = "/perdure/access"
 ROUTES = Routes("access")

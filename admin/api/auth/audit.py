@@ -5,16 +5,16 @@ from functools import partial
 
 import msgspec
 
+from perdure.access.audit import Head, Line
+from perdure.access.audit_log import AuditLog
+from perdure.access.audit_reader import read_newest, read_page
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.core.errors import NotImplementedHere
-from perdure.node.access.audit import Head, Line
-from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.audit_reader import read_newest, read_page
-from perdure.node.access.permissions import Permission
 
 # Maximum number of lines in one response.
 AUDIT_PAGE_LINES_MAX = 1_000

@@ -8,6 +8,10 @@ import msgspec
 from msgspec import UNSET
 
 import perdure
+from perdure.access.audit import REJECTED, AuditedRequest
+from perdure.access.caller import ANONYMOUS
+from perdure.access.permissions import Permission, PublicAccess
+from perdure.access.sessions import cookie_header, find_sessions
 from perdure.admin.api.cluster.cluster_json import Problem, problem_json
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
@@ -16,10 +20,6 @@ from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.maintenance.problem_types import Severity
 from perdure.admin.maintenance.problems import problems
 from perdure.core.errors import CredentialsRefused, CrossSiteRequest, PerdureError
-from perdure.node.access.audit import REJECTED, AuditedRequest
-from perdure.node.access.caller import ANONYMOUS
-from perdure.node.access.permissions import Permission, PublicAccess
-from perdure.node.access.sessions import cookie_header, find_sessions
 from perdure.node.config.enums import UiMode
 from perdure.node.config.values import Address
 

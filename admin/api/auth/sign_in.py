@@ -12,6 +12,27 @@ from urllib.parse import quote
 
 import msgspec
 
+from perdure.access.browser_sign_in import (
+    CALLBACK,
+    Attempt,
+    authenticate,
+    authorization_url,
+    begin,
+    redemption,
+    remember,
+)
+from perdure.access.issuer_client import IssuerClient
+from perdure.access.permissions import PublicAccess
+from perdure.access.rules import Issuer, find_grants
+from perdure.access.sessions import (
+    SIGN_IN_COOKIE,
+    cookie_header,
+    find_cookie,
+    read,
+    sign,
+    sign_in_cookie,
+    sign_in_cookie_header,
+)
 from perdure.admin.api.auth.session import is_secure, note_rejection, note_sign_in
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.parameters import text
@@ -24,27 +45,6 @@ from perdure.core.errors import (
     PerdureError,
 )
 from perdure.core.limits import ISSUER_TIMEOUT_MS, SIGN_IN_MS
-from perdure.node.access.browser_sign_in import (
-    CALLBACK,
-    Attempt,
-    authenticate,
-    authorization_url,
-    begin,
-    redemption,
-    remember,
-)
-from perdure.node.access.issuer_client import IssuerClient
-from perdure.node.access.permissions import PublicAccess
-from perdure.node.access.rules import Issuer, find_grants
-from perdure.node.access.sessions import (
-    SIGN_IN_COOKIE,
-    cookie_header,
-    find_cookie,
-    read,
-    sign,
-    sign_in_cookie,
-    sign_in_cookie_header,
-)
 from perdure.web.tls_files import read_file
 
 T = TypeVar("T")

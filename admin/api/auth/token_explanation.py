@@ -4,14 +4,14 @@ from typing import Any
 
 import msgspec
 
+from perdure.access.issuers import Issuers
+from perdure.access.permissions import Permission
+from perdure.access.rules import Claims, Issuer, Rule
+from perdure.access.tokens import read_unchecked
 from perdure.admin.api.auth.api_keys import GrantedPermissions, permissions_json
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import Conflict, PerdureError
-from perdure.node.access.issuers import Issuers
-from perdure.node.access.permissions import Permission
-from perdure.node.access.rules import Claims, Issuer, Rule
-from perdure.node.access.tokens import read_unchecked
 
 ROUTES = Routes("access")
 

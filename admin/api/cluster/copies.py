@@ -5,6 +5,7 @@ As in ``node_changes``, GET returns the plan, and PATCH performs the steps that 
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.nodes import plane_of
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
@@ -13,7 +14,6 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.restart_safety import is_standalone
 from perdure.core.errors import MembershipRefused
 from perdure.core.limits import LOG_COPIES_MAX, TABLE_COPIES_MAX
-from perdure.node.access.permissions import Permission
 
 LOG = parameters.number("log", "Copies needed to commit a record.", 1, LOG_COPIES_MAX, None)
 TABLES = parameters.number(

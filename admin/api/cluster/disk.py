@@ -3,10 +3,10 @@
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, given
 from perdure.admin.api.http.requests import Request
-from perdure.node.access.permissions import Permission
 
 ROUTES = Routes("node")
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.cluster_json import NodeDetail, node_detail
 from perdure.admin.api.cluster.nodes import NO_SPARE, check_others_running, check_spare, plane_of
 from perdure.admin.api.http.context import Context, Routes
@@ -14,7 +15,6 @@ from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeMeta
 from perdure.core.errors import MembershipRefused, NotFound
-from perdure.node.access.permissions import Permission
 
 _AT = "/perdure/hosts/{host}"
 _CHANGED = (404, 409, 503)

@@ -11,6 +11,7 @@ these endpoints write to the metadata store.
 import asyncio
 from typing import TYPE_CHECKING
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.log_json import (
     LogDetail,
     Logs,
@@ -36,7 +37,6 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment, 
 from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound, PartitionUnavailable
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
-from perdure.node.access.permissions import Permission
 
 if TYPE_CHECKING:
     from perdure.cluster.control.control_plane import ControlPlane

@@ -2,6 +2,7 @@
 
 import base64
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.metadata_json import (
     Metadata,
     MetadataBackup,
@@ -15,7 +16,6 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.core.errors import MetadataUnavailable
-from perdure.node.access.permissions import Permission
 
 PREFIX = parameters.text("prefix", "Return only registers whose keys start with this prefix.")
 ROUTES = Routes("metadata")

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.nodes import NO_SPARE, plane_of
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import MetadataUnavailable
-from perdure.node.access.permissions import Permission
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.node_changes import Progress

@@ -3,13 +3,13 @@
 import msgspec
 
 import perdure
+from perdure.access.permissions import PublicAccess
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request, Response, empty_response
 from perdure.admin.api.http.routes import VERSION_MAX, VERSION_MIN
 from perdure.cluster.protocol.membership import MemberState
 from perdure.core.errors import PartitionUnavailable
-from perdure.node.access.permissions import PublicAccess
 
 # The Restate version that is reported to clients, which use it to decide which requests to send.
 COMPATIBLE_VERSION = "1.7.0"

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.cluster_json import (
     Cluster,
     NodeDetail,
@@ -39,7 +40,6 @@ from perdure.cluster.protocol.node_ids import find_by_id
 from perdure.cluster.protocol.segment_chain import PartitionMeta, freeze, pin
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
-from perdure.node.access.permissions import Permission
 
 if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane

@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.nodes import plane_of
 from perdure.admin.api.cluster.zones import give_up_nodes
 from perdure.admin.api.http import parameters
@@ -12,7 +13,6 @@ from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.recovery import RecoveryPlan, plan_recovery, reopen_logs
 from perdure.admin.maintenance.recovery_backup import BackupComparison, compare_with_backup
-from perdure.node.access.permissions import Permission
 
 LOST = parameters.text("lost", "The lost nodes or hosts, separated by commas.")
 ACCEPT = parameters.flag("accept_data_loss", "Continue even if acknowledged records may be lost.")

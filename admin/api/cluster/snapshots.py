@@ -3,6 +3,7 @@
 import asyncio
 from typing import TYPE_CHECKING
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.snapshot_json import (
     Snapshots,
     SnapshotSet,
@@ -15,7 +16,6 @@ from perdure.admin.api.http.parameters import flag
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.core.errors import SnapshotsUnavailable
-from perdure.node.access.permissions import Permission
 from perdure.node.snapshots.formats import snapshot_format
 from perdure.node.snapshots.status import NO_DESTINATION
 

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster import cluster_json as json
 from perdure.admin.api.cluster.cluster_json import Cluster, cluster_json, problem_json
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, Silence
@@ -18,8 +20,6 @@ from perdure.admin.maintenance.problem_types import Problem, Severity, list_name
 from perdure.admin.maintenance.problems import detect_problems
 from perdure.admin.maintenance.restart_safety import restart_blockers
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 
 
 class _NodeSilence(msgspec.Struct):

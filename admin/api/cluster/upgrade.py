@@ -7,12 +7,12 @@ features and storage formats then stay disabled until the upgrade is finalized.
 import msgspec
 
 import perdure
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.pending_features import check_finalizable, features_after
 from perdure.engine.commands.apply_version import APPLY_VERSION
-from perdure.node.access.permissions import Permission
 from perdure.node.runtime.modes import as_cluster
 
 DRY_RUN = parameters.flag("dry_run", "Only check that the upgrade can be finalized.")

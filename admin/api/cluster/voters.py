@@ -4,6 +4,7 @@ import asyncio
 
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.metadata_json import Voters
 from perdure.admin.api.cluster.nodes import find_node, plane_of
 from perdure.admin.api.http import parameters
@@ -27,7 +28,6 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import MemberState, NodeRole
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
 from perdure.core.limits import FD_TICK_MS
-from perdure.node.access.permissions import Permission
 
 # How long a request waits for a change of voters to complete.
 QUORUM_MOVE_MS = 20_000

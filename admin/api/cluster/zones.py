@@ -5,6 +5,7 @@ While the zone quorum is enabled, a log record is committed only once it is stor
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.cluster.nodes import plane_of
 from perdure.admin.api.cluster.voters import move_voters
 from perdure.admin.api.http import parameters
@@ -18,7 +19,6 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import ClusterMeta, MemberState, Nodes
 from perdure.cluster.protocol.voter_placement import can_vote
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
-from perdure.node.access.permissions import Permission
 
 ZONE = parameters.text("zone", "The surviving zone.")
 ROUTES = Routes("cluster")

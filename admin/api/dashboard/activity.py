@@ -11,6 +11,8 @@ from functools import partial
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.dashboard.failure_counts import (
     Failure,
     FailureCount,
@@ -28,8 +30,6 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.filters import HANDLER, SERVICE, UNRESOLVED
 from perdure.admin.api.invocations.unresolved import task_of
 from perdure.core.limits import OVERVIEW_ROWS_MAX, OVERVIEW_SHARED_MS
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 
 # Every failure may have a different error, so a response lists only this many groups, in addition
 # to each handler's largest group and those with the newest failures.

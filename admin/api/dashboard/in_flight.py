@@ -12,6 +12,7 @@ from itertools import islice
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.http.json_types import Count, Given
@@ -27,7 +28,6 @@ from perdure.core.limits import INSPECTION_ROWS_PER_ITERATION, OVERVIEW_COUNT_MA
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.invocations import Status, split_status_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.permissions import Permission
 
 log = logger("admin")
 

@@ -8,6 +8,8 @@ newest failures and invocations have.
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.invocations.filters import Filter
 from perdure.admin.api.invocations.index_merge import (
@@ -22,8 +24,6 @@ from perdure.core.labels import LABEL_METADATA
 from perdure.engine.outcomes import OUTCOME_NAMES
 from perdure.engine.tables.invocations import Invocation, Status
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.model import Service
 
 # Each name costs a seek in every partition, and the UI searches as the user types.

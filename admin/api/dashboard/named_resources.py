@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Literal
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.triggers.stream_subscriptions import key_of
 from perdure.engine.tables.keys import after_prefix, key_range
@@ -16,8 +18,6 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import is_pool
 from perdure.engine.tables.schedules import schedule_key, split_schedule_key
 from perdure.engine.tables.table_rows import Rows
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.sources.connectors import KAFKA, POSTGRES
 from perdure.node.streams.subscription_names import SERVICE, subscription_name
 

@@ -13,6 +13,8 @@ from itertools import islice
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.dashboard.totals import (
     CountedInvocation,
     Deadlock,
@@ -65,8 +67,6 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
 

@@ -7,13 +7,13 @@ Arrow stream, which is what Restate's clients expect.
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Given, Json
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.sql import query_service
 from perdure.admin.sql.result_chunk import ResultFormat
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 
 ROUTES = Routes("reading")
 

@@ -16,6 +16,8 @@ from typing import Literal, cast
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.dashboard.label_search import find_labels
 from perdure.admin.api.dashboard.named_resources import (
     Kind,
@@ -46,8 +48,6 @@ from perdure.core.ids import (
 )
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.model import Registry, Service
 
 # The maximum number of results, and of services or handlers that a search checks.

@@ -4,13 +4,13 @@ from typing import Annotated
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Time, format_time
 from perdure.admin.api.http.requests import Request
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.core.errors import MetadataConflict, NotFound, Unprocessable
 from perdure.core.limits import SHARED_VIEW_CHARACTERS_MAX, SHARED_VIEWS_MAX
-from perdure.node.access.permissions import Permission
 
 _REGISTER = "ui/views"
 _ATTEMPTS_MAX = 8

@@ -5,6 +5,9 @@ from collections.abc import AsyncGenerator
 
 import msgspec
 
+from perdure.access.authenticator import check_permission
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.permissions import limited_viewer
@@ -13,9 +16,6 @@ from perdure.admin.api.invocations.listing import read_by_id
 from perdure.core.errors import BadRequest, TooManyRequests
 from perdure.core.ids import InvocationId
 from perdure.core.limits import WATCH_STREAMS_MAX
-from perdure.node.access.authenticator import check_permission
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.partition.change_feed import ChangeFeed, PageSubscription, Topic
 
 # Change notifications are batched for this long, with a pause after each batch.

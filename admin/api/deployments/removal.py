@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.deployments.deployments import check_services
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
@@ -39,7 +40,6 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Status,
 )
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.edits import remove_deployment
 from perdure.node.registry.model import Registry
 

@@ -2,6 +2,7 @@
 
 from urllib.parse import quote
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, Response, check_deployment_id
@@ -11,7 +12,6 @@ from perdure.core.errors import (
     ServiceNotFound,
     ServiceUnreachable,
 )
-from perdure.node.access.permissions import Permission
 from perdure.node.registry import discovery_protocol
 from perdure.node.registry.discovery_protocol import (
     HTTP_1,

@@ -5,11 +5,11 @@
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import NotFound
-from perdure.node.access.permissions import Permission
 from perdure.node.workers.hash_seed_store import read_seed
 
 _PATH = "/perdure/workers/hash-seed"

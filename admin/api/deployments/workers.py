@@ -6,6 +6,7 @@ from itertools import chain
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.deployments.deployments import may_see_deployment
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, on_receiving_node
@@ -13,7 +14,6 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time, g
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.model import Deployment
 from perdure.node.registry.versions import PROGRAM, VERSION
 from perdure.node.workers.connections import WorkerInfo

@@ -13,13 +13,13 @@ from hashlib import blake2b
 import msgspec
 from msgspec.structs import replace
 
+from perdure.access.audit import MISSED_ERASURES_KEY
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MetadataUnavailable, PerdureError
 from perdure.core.limits import REGISTER_REFRESH_MS, SCRUB_DELAY_MS
 from perdure.core.structured_logging import logger
-from perdure.node.access.audit import MISSED_ERASURES_KEY
 
 log = logger("admin")
 

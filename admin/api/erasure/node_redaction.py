@@ -3,11 +3,11 @@
 from collections.abc import Container, Mapping
 from urllib.parse import unquote
 
+from perdure.access.audit import ERASED_TEXT
 from perdure.admin.api.erasure.missed_erasures import ErasureCatchUp
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.job_registry import JobStatus
 from perdure.core.errors import PartitionUnavailable
-from perdure.node.access.audit import ERASED_TEXT
 
 
 async def redact_locally(

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.erasure.missed_erasures import read_waiting_nodes
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, OtherNode, on_receiving_node
@@ -13,7 +14,6 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.core.errors import PerdureError
-from perdure.node.access.permissions import Permission
 from perdure.node.runtime.scrubber import SCRUB_TARGETS
 
 ERASURE_AT = "/perdure/erasure"

@@ -7,13 +7,13 @@ invocation ID, the check is completed on the partition's leader, which can look 
 
 from typing import Any
 
+from perdure.access.authenticator import check_permission, require_any_target
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission, PublicAccess
 from perdure.admin.api.http.routes import Match, Route
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Target
-from perdure.node.access.authenticator import check_permission, require_any_target
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission, PublicAccess
 
 _INVOCATION = "/invocations/{id}"
 

@@ -5,6 +5,9 @@ A request is recorded by the node that received it, even if it is forwarded to a
 
 from collections.abc import Awaitable, Callable
 
+from perdure.access.audit import REJECTED, AuditedRequest
+from perdure.access.audit_log import AuditLog
+from perdure.access.permissions import Permission, PublicAccess
 from perdure.admin.api.http.audit_target import subject_of
 from perdure.admin.api.http.context import Endpoint
 from perdure.admin.api.http.requests import Response
@@ -17,9 +20,6 @@ from perdure.core.errors import (
     PerdureError,
     RightMissing,
 )
-from perdure.node.access.audit import REJECTED, AuditedRequest
-from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.permissions import Permission, PublicAccess
 from perdure.web.exchange import Exchange
 
 REJECTIONS = (

@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from perdure.access.caller import ANONYMOUS, Caller
 from perdure.admin.api.http.parameters import Parameter
 from perdure.core.errors import (
     BadRequest,
@@ -15,7 +16,6 @@ from perdure.core.errors import (
     UnsupportedMediaType,
 )
 from perdure.core.ids import IdError, InvocationId, parse_deployment_id, parse_invocation_id
-from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.web.codec_interface import Headers
 
 T = TypeVar("T")

@@ -13,10 +13,10 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
+from perdure.access.permissions import Permission, PublicAccess
 from perdure.admin.api.http.parameters import Parameter
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.ids import PartitionId
-from perdure.node.access.permissions import Permission, PublicAccess
 from perdure.web.header_fields import decode_text
 
 E_co = TypeVar("E_co", covariant=True)

@@ -11,11 +11,11 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from perdure.access.caller import Caller
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.forwarding import ONE_PARTITION, OtherNode
 from perdure.core.errors import PerdureError
 from perdure.core.ids import PartitionId
-from perdure.node.access.caller import Caller
 
 T = TypeVar("T")
 

@@ -1,5 +1,6 @@
 """An endpoint that returns the attempts of a step or handler, with their errors."""
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
@@ -7,7 +8,6 @@ from perdure.admin.api.invocations.attempt_json import RecordedAttempts, history
 from perdure.core.errors import NotFound
 from perdure.core.ids import partition_key_of
 from perdure.engine.tables.keys import index_suffix
-from perdure.node.access.permissions import Permission
 
 _COMPLETION_DIGITS_MAX = 9  # so that the ID fits in 32 bits
 ROUTES = Routes("reading")

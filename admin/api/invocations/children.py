@@ -4,6 +4,9 @@ from collections.abc import AsyncGenerator
 
 import msgspec
 
+from perdure.access.caller import Caller
+from perdure.access.caller_message import to_message
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
 from perdure.admin.api.http.json_types import format_time
@@ -16,9 +19,6 @@ from perdure.admin.api.invocations.detail import FROM, find_invocation
 from perdure.admin.api.invocations.redaction import may_see, visible_reason
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.invocations import Completed
-from perdure.node.access.caller import Caller
-from perdure.node.access.caller_message import to_message
-from perdure.node.access.permissions import Permission
 
 _ENTRIES_MAX = 200
 _INDEX_MAX = 0xFFFF_FFFF

@@ -3,6 +3,8 @@
 import asyncio
 from typing import cast
 
+from perdure.access.authenticator import check_permission
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -36,8 +38,6 @@ from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.tables import calls
 from perdure.engine.tables.invocations import Inboxed, Invocation, Scheduled, Started
 from perdure.engine.tables.keys import index_suffix
-from perdure.node.access.authenticator import check_permission
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.versions import SOURCE
 
 _JOURNAL_PAGE_COUNT = 100

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
@@ -36,7 +37,6 @@ from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.key_holders import find_predecessor
 from perdure.engine.tables.invocations import Completed, Invocation, Scheduled
-from perdure.node.access.permissions import Permission
 
 # Timeout for following a chain of waiting invocations through other nodes.
 WHY_MS_MAX = 200

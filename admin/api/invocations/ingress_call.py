@@ -7,11 +7,11 @@ headers. Responses are sandboxed, so that a browser won't execute their content.
 from functools import partial
 from urllib.parse import quote
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Success
 from perdure.core.errors import Unreachable
-from perdure.node.access.permissions import Permission
 from perdure.web.buffered_response import fetch
 from perdure.web.in_process import InProcessServer
 from perdure.web.request_stream import StreamFailure

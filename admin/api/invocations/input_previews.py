@@ -11,6 +11,8 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
 from perdure.admin.api.http.json_types import Count, Given
@@ -26,8 +28,6 @@ from perdure.core.ids import (
     partition_of,
 )
 from perdure.core.limits import INSPECTION_BYTES_PER_ITERATION
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.proto.input_values import ENCODED_PREFIXES
 from perdure.proto.varints import read_varint
 

@@ -7,6 +7,8 @@ replays it without running any steps, and returns a report.
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import ANONYMOUS
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -29,8 +31,6 @@ from perdure.engine.tables.invocations import (
     Scheduled,
     Started,
 )
-from perdure.node.access.caller import ANONYMOUS
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.protocol.journal_replay import read_replay
 from perdure.node.registry.discovery_protocol import (
     HTTP_1,

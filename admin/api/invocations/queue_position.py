@@ -7,6 +7,7 @@ queue.
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
@@ -19,7 +20,6 @@ from perdure.admin.api.invocations.pool_wait import PoolWait, shared_pool_wait
 from perdure.core.errors import BadRequest, NotFound, PerdureError, Unprocessable
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
 from perdure.engine.tables.pools import home_key
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.memberships import is_shared_name
 
 _AT = "/perdure/limits/places"

@@ -6,6 +6,8 @@ A summary combines the data in this node's tables with the in-memory state of cu
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.invocations import invocation_json
 from perdure.admin.api.invocations.attempt_reading import count_attempts, renumber_steps
@@ -55,8 +57,6 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import index_suffix, sequence_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import home_key
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 
 # How many journal entries are searched for awaited commands, in lists and in the detail view.

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Permission
 from perdure.admin.api.invocations.awaited import AwaitedStep
 from perdure.admin.api.invocations.reason_json import Reason, ReasonCode
 from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Link
 from perdure.admin.api.invocations.wait_reasons import waits
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Permission
 
 # Generic replacements for the reasons whose text may contain names or error messages.
 _WITHOUT_NAMES: dict[ReasonCode, str] = {

@@ -7,6 +7,8 @@ belong to a newer call with the same key.
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.authenticator import check_permission
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -18,8 +20,6 @@ from perdure.core.ids import InvocationId, format_invocation_id, partition_key_o
 from perdure.engine.invocations.replaced_failures import find_replaced
 from perdure.engine.tables.invocations import Completed, Failure, Invocation, first_created_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.authenticator import check_permission
-from perdure.node.access.permissions import Permission
 
 CREATED_AT = parameters.time(
     "created_at",

@@ -3,6 +3,7 @@
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
@@ -13,7 +14,6 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import INSPECTION_PAGE_MAX
 from perdure.engine.tables.invocations import Completed, Invoked
-from perdure.node.access.permissions import Permission
 from perdure.node.partition.activity import read_course
 from perdure.node.partition.invocation_phases import (
     PhaseKind,

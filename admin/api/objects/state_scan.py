@@ -5,6 +5,7 @@ import base64
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
@@ -13,7 +14,6 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.table_scan import store_of
 from perdure.core.errors import BadRequest
 from perdure.core.limits import ADMIN_FORWARD_BYTES_MAX
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.protocol.check_items import read_state
 
 VALUE_BYTES_MAX = ADMIN_FORWARD_BYTES_MAX // 2  # leaves room for base64 in a forwarded response

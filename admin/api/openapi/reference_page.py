@@ -8,10 +8,10 @@ from typing import Any, get_args
 
 import msgspec
 
+from perdure.access.permissions import PublicAccess
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.http.routes import Route
 from perdure.admin.api.openapi.schema_names import published_title
-from perdure.node.access.permissions import PublicAccess
 
 _INTRODUCTION = """\
 # Admin API

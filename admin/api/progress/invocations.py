@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import on_receiving_node
@@ -21,7 +22,6 @@ from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.engine.tables.invocations import Completed, Inboxed, Scheduled, modified_at_ms
 from perdure.engine.tables.keys import index_suffix
-from perdure.node.access.permissions import Permission
 from perdure.proto.step_reports import decode_timed_report
 
 # The number of invocations that are read in one request, or without yielding to the event loop.

@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import on_receiving_node
 from perdure.admin.api.http.requests import Request
@@ -17,7 +18,6 @@ from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.api.invocations.running_steps import report_of
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.pools import innermost_pools, path_of
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.session.invocation_session import InvocationSession
 
 # Each node lists only its most recently active holders, which are the least likely to be hung.

@@ -1,5 +1,6 @@
 """An endpoint that exports a journal as the protocol frames that a service would receive."""
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -11,7 +12,6 @@ from perdure.admin.api.reruns.safety.stored_failures import read_failure
 from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
 from perdure.engine.tables.invocations import Completed
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.protocol.journal_replay import read_replay
 from perdure.node.invoker.session.session_statistics import find_idle_wait
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX

@@ -4,6 +4,7 @@ from functools import partial
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -20,7 +21,6 @@ from perdure.core.errors import (
 from perdure.core.ids import (
     format_invocation_id,
 )
-from perdure.node.access.permissions import Permission
 
 _JOURNAL_INDEX_MAX = 0xFFFF_FFFF
 ROUTES = Routes("invocations")

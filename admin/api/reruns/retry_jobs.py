@@ -7,6 +7,7 @@ from itertools import islice
 
 import msgspec
 
+from perdure.access.caller import Caller
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.job_registry import Matches, Note, ReadPage
 from perdure.admin.api.http.requests import parse_invocation
@@ -21,7 +22,6 @@ from perdure.admin.api.reruns.retry_decision import (
 from perdure.admin.api.reruns.retry_messages import RetryVerdict
 from perdure.admin.api.reruns.retry_order import RetryPosition, read_positions
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
-from perdure.node.access.caller import Caller
 
 
 class RetryJob:

@@ -16,6 +16,7 @@ from typing import Annotated
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, parse_invocation
@@ -37,7 +38,6 @@ from perdure.engine.tables.invocations import (
     target_key,
 )
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.permissions import Permission
 
 _PATH = "/internal/retries/positions"
 _CHILDREN, _STOPPED, _OTHERS = range(3)

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_partition_parameter
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
@@ -19,7 +20,6 @@ from perdure.admin.api.triggers.subscriptions import (
     source_partition_json,
 )
 from perdure.engine.tables.sources import is_handler_key, parked_suffix, split_source_partition_key
-from perdure.node.access.permissions import Permission
 from perdure.node.sources.settings import split_sink
 
 _AT = "/perdure/sources"

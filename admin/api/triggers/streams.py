@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -13,7 +14,6 @@ from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Success
 from perdure.core import limits
 from perdure.core.errors import PerdureError
-from perdure.node.access.permissions import Permission
 from perdure.node.ingress import stream_responses
 from perdure.node.ingress.event_stream import COMMENT, is_text, next_cursor, to_events
 from perdure.node.ingress.stream_requests import parse_read

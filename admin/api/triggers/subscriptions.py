@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 from msgspec import UNSET
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_partition_parameter
@@ -37,7 +38,6 @@ from perdure.engine.tables.sources import (
     subscription_prefix,
 )
 from perdure.engine.tables.table_rows import Groups
-from perdure.node.access.permissions import Permission
 from perdure.node.sources import edits
 from perdure.node.sources.calls import RecordCalls, find_callee, unpark
 from perdure.node.sources.connectors import POSTGRES

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
+from perdure.access import last_used, register, sessions
 from perdure.cluster.metadata.raft.configuration import QUORUM_KEY
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, NODES_PREFIX
-from perdure.node.access import last_used, register, sessions
 from perdure.node.registry import registry_store
 from perdure.node.registry.model import Registry
 from perdure.node.ruleset import register as ruleset

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
+from perdure.access.audit import AuditedRequest, Event, Head
+from perdure.access.audit_file import AuditFiles
 from perdure.admin.api.auth.audit import list_audit_lines
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import PartitionUnavailable
-from perdure.node.access.audit import AuditedRequest, Event, Head
-from perdure.node.access.audit_file import AuditFiles
 
 
 def written(folder: Path, node: str, times_ms: list[int]) -> None:

@@ -8,6 +8,8 @@ import pytest
 from tests.admin.api.remote_partitions import PARTITION_COUNT, node, row
 from tests.support.steady_loop import run_steadily
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.admin.api.http import background_scans
 from perdure.admin.api.http.background_scans import BackgroundScans, ScanResult
 from perdure.admin.api.http.forwarding import ForwardRequest
@@ -19,8 +21,6 @@ from perdure.admin.api.invocations.status_reason import reason_of_result
 from perdure.admin.api.invocations.wait_graph import Link
 from perdure.core.errors import NotImplementedHere, PartitionUnavailable
 from perdure.engine.tables.invocations import Failure
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
 
 
 def failed(message: str, target: str = "Shop/order") -> Child:

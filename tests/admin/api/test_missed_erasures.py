@@ -6,6 +6,7 @@ import msgspec
 from tests.simulation.harness.environment.loop import run
 from tests.support.planted_text import files_with
 
+from perdure.access.audit import MISSED_ERASURES_KEY
 from perdure.admin.api.erasure.missed_erasures import (
     ErasureCatchUp,
     MissedErasures,
@@ -16,7 +17,6 @@ from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import AuditUnwritable
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.access.audit import MISSED_ERASURES_KEY
 from perdure.node.snapshots.formats.saved_registers import registers_to_save
 from perdure.storage.disk import OsDisk
 

@@ -8,6 +8,8 @@ import msgspec
 import pytest
 from tests.admin.api.remote_partitions import PARTITION_COUNT, Document, node, request, row
 
+from perdure.access.caller import ANONYMOUS, Caller
+from perdure.access.permissions import make_grant
 from perdure.admin.api.http.forwarding import ForwardedResponse, ForwardRequest, LeaderForwarder
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, error_response
@@ -22,8 +24,6 @@ from perdure.admin.api.triggers.schedules import list_schedules
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import NotFound, NotImplementedHere, PartitionUnavailable
 from perdure.core.ids import PartitionId
-from perdure.node.access.caller import ANONYMOUS, Caller
-from perdure.node.access.permissions import make_grant
 
 
 def page(context: Any, asked: Request) -> Document:

@@ -3,13 +3,13 @@
 import pytest
 from msgspec import UNSET
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
 from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.redaction import visible_link, visible_objects, visible_reason
 from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Chain, Link, describe
 from perdure.admin.api.invocations.wait_reasons import waits
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
 
 VIEWER = Caller("key/shop", [make_grant("viewer", services=["Shop"])])
 SINCE, LATER = "2026-01-01T00:00:00.000Z", "2026-01-02T00:00:00.000Z"

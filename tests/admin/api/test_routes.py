@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.application import ROUTES
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.json_types import format_time
 from perdure.admin.api.http.requests import Request, error_response
 from perdure.admin.api.http.routes import Route, Router
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound, PerdureError
-from perdure.node.access.permissions import Permission
 
 PAGES = Path(__file__).resolve().parents[3] / "admin/ui/static"
 ROUTER = Router(

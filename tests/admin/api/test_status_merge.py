@@ -7,6 +7,8 @@ import pytest
 from msgspec.structs import replace
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import Grant, Permission
 from perdure.admin.api.cluster.cluster_json import Cluster
 from perdure.admin.api.cluster.status_merge import NodeReport, merged_status, own_report
 from perdure.admin.api.http.json_types import to_document
@@ -25,8 +27,6 @@ from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import Addresses
 from perdure.engine.tables.ruleset import ServicePause
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Grant, Permission
 
 
 def ask_each(*views: ClusterStatus) -> Cluster:

@@ -2,11 +2,11 @@
 
 import msgspec
 
+from perdure.access.caller import ANONYMOUS
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.invocations.filters import filter_of, forwarded_query
 from perdure.admin.api.invocations.invocation_json import Invocation
 from perdure.admin.api.invocations.unresolved import group_of
-from perdure.node.access.caller import ANONYMOUS
 
 AT = "2026-01-01T00:00:00.000Z"
 

@@ -15,10 +15,10 @@ from tests.simulation.harness.product.single_node import SingleNode
 
 import perdure
 from perdure import App, Object, Service, handler, state, step
+from perdure.access.caller import Caller
+from perdure.access.permissions import Grant, Permission
 from perdure.admin.maintenance.checks import findings, sampling
 from perdure.admin.maintenance.checks.problems import count_findings
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import Grant, Permission
 from perdure.proto.check_exchange import ABORTED, CheckReply, unchecked
 from perdure.sdk.serving.check.checker import Checker
 from perdure.sdk.serving.inspection.check_route import CheckRoute

@@ -3,10 +3,10 @@
 import pytest
 from tests.admin.metrics.metrics_harness import ScenarioRunner, ask
 
+from perdure.access.authenticator import AccessTable, Authenticator
+from perdure.access.keys import make_key
+from perdure.access.register import Access, AuthMode, Port
 from perdure.admin.metrics.collector import collect_access
-from perdure.node.access.authenticator import AccessTable, Authenticator
-from perdure.node.access.keys import make_key
-from perdure.node.access.register import Access, AuthMode, Port
 
 REFUSED = "perdure_credentials_refused_total"
 

@@ -7,12 +7,12 @@ from typing import Any
 
 from tests.engine.engine_harness import EngineHarness
 
+from perdure.access.permissions import Grant
 from perdure.admin.sql.execution import Execution, plan
 from perdure.admin.sql.read_view import ReadView
 from perdure.admin.sql.result_chunk import ResultChunk, ResultFormat
 from perdure.core.clock import SystemClock
 from perdure.core.ids import InvocationId
-from perdure.node.access.permissions import Grant
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 

@@ -11,6 +11,7 @@ from tests.engine import entries as e
 from tests.engine.engine_harness import FIRST_MS, PIN, EngineHarness, upgraded
 from tests.engine.entries import DAY_MS
 
+from perdure.access.permissions import Grant
 from perdure.admin.sql import access_path
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.commands.apply_version import APPLY_VERSION, LIFECYCLE, VERSIONS
@@ -25,7 +26,6 @@ from perdure.engine.tables.invocations import (
     continued_at_ms,
     outcome_key,
 )
-from perdure.node.access.permissions import Grant
 
 FAILED = "completion_result = 'failure'"
 OBJECT = e.exclusive("k")

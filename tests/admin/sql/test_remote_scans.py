@@ -11,6 +11,7 @@ from tests.cluster.transport.fabric_harness import FabricHarness, on_tls, until
 from tests.engine.engine_harness import EngineHarness, invoked
 from tests.engine.entries import OTHER, SERVICE, exclusive, output, run, set_state, sleep
 
+from perdure.access.permissions import make_grant
 from perdure.admin.sql import query_service as query_module
 from perdure.admin.sql.query_service import QueryLimits, Statement
 from perdure.admin.sql.remote_scan_server import QUERY_REMOTE_SCANS_PER_PEER_MAX
@@ -27,7 +28,6 @@ from perdure.core.errors import (
 )
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import format_invocation_id, make_invocation_id, partition_of
-from perdure.node.access.permissions import make_grant
 
 pytestmark = pytest.mark.slow
 

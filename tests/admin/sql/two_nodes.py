@@ -12,6 +12,7 @@ from typing import Any
 from tests.cluster.transport.fabric_harness import FabricHarness, Member
 from tests.engine.engine_harness import EngineHarness, Partition
 
+from perdure.access.permissions import Grant
 from perdure.admin.sql.query_service import QueryLimits, QueryService, Statement
 from perdure.admin.sql.result_chunk import ResultFormat
 from perdure.cluster.protocol.log_types import NodeId
@@ -19,7 +20,6 @@ from perdure.core.clock import SystemClock
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.engine.tables.journal import AttemptFailure
-from perdure.node.access.permissions import Grant
 from perdure.node.invoker.session.session_statistics import SessionStatistics
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.leader_directory import LeaderDirectory

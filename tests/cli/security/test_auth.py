@@ -16,10 +16,10 @@ from tests.cli.node_process import running
 from tests.cli.terminal import Done, Terminal
 from tests.support.command_line import run_perdure
 
+from perdure.access.access_file import parse_access
+from perdure.access.keys import has_valid_checksum
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.security.auth import _remove_expired
-from perdure.node.access.access_file import parse_access
-from perdure.node.access.keys import has_valid_checksum
 
 pytestmark = pytest.mark.slow
 

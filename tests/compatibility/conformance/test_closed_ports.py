@@ -14,7 +14,7 @@ from tests.compatibility.conformance.command_line import CommandLine
 from tests.compatibility.conformance.server import Server
 from tests.compatibility.conformance.services import SDK_VARIANTS, Services, use_ingress_client
 
-from perdure.node.access.keys import digest_of, format_digest, make_key
+from perdure.access.keys import digest_of, format_digest, make_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.differs("api-keys")]
 VARIANT = replace(SDK_VARIANTS[0], label="Closed")

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.access.oidc_issuer import AUDIENCE, OidcIssuer, SigningKey, issuer_in_thread
 from tests.compatibility.conformance.command_line import CommandLine
 from tests.compatibility.conformance.server import Server
-from tests.node.access.oidc_issuer import AUDIENCE, OidcIssuer, SigningKey, issuer_in_thread
 from tests.support.polling import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.differs("api-keys")]

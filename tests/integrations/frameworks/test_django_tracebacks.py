@@ -2,10 +2,10 @@
 
 from datetime import UTC, datetime
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.django import TaskFailed
 from perdure.engine.tables.invocations import Failure, Target
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
 from perdure.node.ingress.tracebacks import visible_failure
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
 

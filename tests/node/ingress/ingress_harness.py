@@ -15,14 +15,14 @@ from tests.node.ingress.client import Client
 from tests.node.ingress.endpoint import DEADLINE_SECONDS, Endpoint
 from tests.node.ingress.services import make_registry
 
+from perdure.access.authenticator import Authenticator, compile_access
+from perdure.access.recorded_headers import RecordedHeaders
+from perdure.access.register import Access, AuthMode, Port
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import PartitionId
-from perdure.node.access.authenticator import Authenticator, compile_access
-from perdure.node.access.recorded_headers import RecordedHeaders
-from perdure.node.access.register import Access, AuthMode, Port
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.ingress.application import IngressApplication, IngressOptions
 from perdure.node.ingress.node_health import NodeHealth

@@ -9,9 +9,9 @@ import pytest
 from tests.node.ingress.client import Client, Reply, check_error, fresh_key
 from tests.node.ingress.ingress_harness import ScenarioRunner
 
+from perdure.access.caller import ANONYMOUS, Caller, Limits
 from perdure.core.errors import Overloaded
 from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
-from perdure.node.access.caller import ANONYMOUS, Caller, Limits
 from perdure.web.codec_interface import RequestHead
 from perdure.web.exchange import Exchange
 

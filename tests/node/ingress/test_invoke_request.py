@@ -5,6 +5,7 @@ import pytest
 from msgspec.structs import replace
 from tests.node.ingress.services import DEPLOYMENT, make_registry
 
+from perdure.access.recorded_headers import RecordedHeaders
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import BadRequest, MethodNotAllowed, PerdureError
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
@@ -12,7 +13,6 @@ from perdure.core.ids import partition_key_of
 from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, Target
-from perdure.node.access.recorded_headers import RecordedHeaders
 from perdure.node.ingress.invoke_request import make_invoke
 from perdure.node.ingress.routes import Call
 from perdure.node.registry.catalogue import Catalogue, Defaults, Route

@@ -11,6 +11,7 @@ from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import VERSIONS, ScenarioRunner
 from tests.support.polling import DEADLINE_SECONDS
 
+from perdure.access.caller import ANONYMOUS
 from perdure.core.ids import (
     InvocationId,
     format_awakeable_id,
@@ -18,7 +19,6 @@ from perdure.core.ids import (
     parse_invocation_id,
 )
 from perdure.engine.commands.commands import Signal
-from perdure.node.access.caller import ANONYMOUS
 from perdure.node.ingress.application import IngressOptions
 from perdure.node.ingress.awakeables import make_signal
 from perdure.node.ingress.request_stats import Status

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from perdure.access.caller import ANONYMOUS
 from perdure.core.errors import NotReady
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.invocations import Failure
-from perdure.node.access.caller import ANONYMOUS
 from perdure.node.ingress import responses
 from perdure.node.ingress.responses import Response
 

@@ -9,8 +9,8 @@ from tests.node.ingress.client import Client, Reply
 from tests.node.ingress.endpoint import AWAKEABLE_INDEX
 from tests.node.ingress.ingress_harness import STREAM_BYTES_MAX, ScenarioRunner
 
+from perdure.access.register import Access, AuthMode
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
-from perdure.node.access.register import Access, AuthMode
 
 _FRESH = itertools.count()
 TEXT = [("content-type", "text/plain")]

@@ -4,9 +4,9 @@ import pytest
 from tests.admin.api.running_node import RunningNode, request
 from tests.sdk.connected_processes import connected
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.engine.tables.invocations import Failure, Target
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
 from perdure.node.ingress.tracebacks import visible_failure
 from perdure.proto.step_errors import TRACEBACK
 

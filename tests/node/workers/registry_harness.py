@@ -4,8 +4,8 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from perdure import App, Service
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.node.registry.edits import Candidate
 from perdure.node.registry.manifest import parse_manifest
 from perdure.node.registry.model import Deployment, Registry

@@ -7,22 +7,22 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.node.access.followed_issuer import Clock, followed, has_tried
-from tests.node.access.oidc_issuer import AUDIENCE, SigningKey
-from tests.node.access.sample_keys import OLD, SHOP, digest
+from tests.access.followed_issuer import Clock, followed, has_tried
+from tests.access.oidc_issuer import AUDIENCE, SigningKey
+from tests.access.sample_keys import OLD, SHOP, digest
 from tests.simulation.harness.environment.loop import run as simulate
 from tests.support.polling import until
 from tests.web.loopback import run
 
+from perdure.access.authenticator import Authenticator, compile_access
+from perdure.access.evidence import Evidence
+from perdure.access.identities import IdentityRules
+from perdure.access.issuers import Issuers
+from perdure.access.permissions import make_grant
+from perdure.access.register import Access, ApiKey, AuthMode, Port, roll_key
+from perdure.access.rules import Issuer, Rule
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import CredentialsRefused, NoRuleFits
-from perdure.node.access.authenticator import Authenticator, compile_access
-from perdure.node.access.evidence import Evidence
-from perdure.node.access.identities import IdentityRules
-from perdure.node.access.issuers import Issuers
-from perdure.node.access.permissions import make_grant
-from perdure.node.access.register import Access, ApiKey, AuthMode, Port, roll_key
-from perdure.node.access.rules import Issuer, Rule
 from perdure.node.workers.connections import CONNECTED_CHECK_MS, ConnectedWorkers, WorkerInfo
 from perdure.node.workers.credentials import WorkerCredentials
 from perdure.web.codec_interface import RequestHead

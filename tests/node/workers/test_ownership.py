@@ -3,9 +3,9 @@
 import pytest
 from tests.node.workers.registry_harness import FIRST, LOCAL, SECOND, Server
 
+from perdure.access.caller import Caller
+from perdure.access.permissions import make_grant
 from perdure.core.errors import Conflict
-from perdure.node.access.caller import Caller
-from perdure.node.access.permissions import make_grant
 from perdure.node.workers.ownership import OWNER, PROJECT, Claimant
 
 

@@ -7,11 +7,11 @@ import pytest
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_grpc, on_tls, until
 from tests.web.tcp_pair import Peer, tcp_pair
 
+from perdure.access.evidence import KeyEvidence
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
 from perdure.core.clock import SystemClock
 from perdure.core.errors import DeploymentNotFound, Unreachable
-from perdure.node.access.evidence import KeyEvidence
 from perdure.node.workers.connections import WorkerInfo
 from perdure.node.workers.relay import OtherNodes
 from perdure.web.relay import Relay

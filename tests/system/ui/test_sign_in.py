@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.node.access.oidc_issuer import AUDIENCE, SigningKey, issuer_in_thread
+from tests.access.oidc_issuer import AUDIENCE, SigningKey, issuer_in_thread
 from tests.support.command_line import run_perdure
 from tests.support.polling import wait_for
 from tests.system.ui.running_shop import RunningNode, RunningShop

@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.requests import Request, parse_invocation
@@ -40,7 +41,6 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.permissions import Permission
 from perdure.proto.journal_commands import decode_entry
 
 _PATH = "/internal/invocations/{id}/work"

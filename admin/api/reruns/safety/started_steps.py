@@ -7,6 +7,7 @@ the worst, but only in a cluster that uses these steps at all.
 import msgspec
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_partition_parameter
 from perdure.admin.api.http.requests import Request
@@ -15,7 +16,6 @@ from perdure.admin.api.http.table_scan import store_of
 from perdure.core.ids import PartitionId
 from perdure.engine.tables.journal import Entry
 from perdure.engine.tables.timers import HAS_STEP_MARKS
-from perdure.node.access.permissions import Permission
 from perdure.node.invoker.protocol.step_starts import read_mark
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType

@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 import msgspec
 
+from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_partition_parameter
 from perdure.admin.api.http.requests import Request
@@ -21,7 +22,6 @@ from perdure.engine.tables.saga_handlers import (
     list_handler_calls,
     list_saga_handlers,
 )
-from perdure.node.access.permissions import Permission
 from perdure.node.registry.catalogue import Catalogue
 
 _PATH = "/internal/retries/saga-handlers"

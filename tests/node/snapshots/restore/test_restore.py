@@ -19,6 +19,7 @@ from tests.support.snapshot_sets import (
     make_set,
 )
 
+from perdure.access.register import Access, AuthMode
 from perdure.cluster.log.partition_register import decode_meta, partition_key
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
@@ -33,7 +34,6 @@ from perdure.core.errors import (
     SnapshotNotFound,
 )
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.register import Access, AuthMode
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.snapshots.formats import snapshot_files
 from perdure.node.snapshots.formats.saved_registers import LEFT_OUT

@@ -29,13 +29,13 @@ from tests.simulation.harness.product.cluster_workers import WorkerProcess
 from tests.simulation.harness.product.decoded_copies import comparing_decoded_copies
 
 from perdure import App, Client
+from perdure.access.store import create_access
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.invariant import InvariantViolation
 from perdure.core.task_supervisor import spawn_critical
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.access.store import create_access
 from perdure.node.config.cluster_settings import ClusterConfig
 from perdure.node.config.invoker_settings import InvokerConfig
 from perdure.node.config.model import Config, RetentionConfig

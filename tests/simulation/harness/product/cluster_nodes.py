@@ -20,10 +20,10 @@ from tests.simulation.harness.environment.ports import SimStore
 from tests.simulation.harness.environment.sockets import Sockets
 from tests.simulation.harness.node.simulated_node import SIZES
 
+from perdure.access.caller import EVERYTHING, Caller
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.ids import PartitionId
 from perdure.engine.commands.apply_version import VERSIONS
-from perdure.node.access.caller import EVERYTHING, Caller
 from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
 from perdure.node.bootstrap.fencing import Fencing
 from perdure.node.config.model import Config
