@@ -1,1 +1,1 @@
-"""Cluster status, problem detection and repairs."""
+"""Repairs, and the service that runs a node's background checks."""

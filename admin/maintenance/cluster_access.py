@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus
 from perdure.admin.maintenance.log_maintenance import LogMaintenance
-from perdure.admin.maintenance.metadata_inspection import MetadataInspector
+from perdure.admin.problems.cluster_status import ClusterStatus
+from perdure.admin.problems.metadata_inspection import MetadataInspector
 from perdure.node.partition.leader_directory import LeaderDirectory
 
 if TYPE_CHECKING:  # a single node starts faster without this import

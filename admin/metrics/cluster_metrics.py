@@ -5,13 +5,6 @@ A standalone node reports only one of these metrics, ``perdure_cluster_problems`
 
 from collections.abc import Iterator, Sequence
 
-from perdure.admin.maintenance.cluster_status import (
-    ClusterStatistics,
-    ClusterStatus,
-    PartitionStatus,
-)
-from perdure.admin.maintenance.failure_domains import find_domains, risks_of, up_nodes
-from perdure.admin.maintenance.problem_types import Problem, Severity
 from perdure.admin.metrics.metric_types import (
     Metric,
     Row,
@@ -23,6 +16,13 @@ from perdure.admin.metrics.metric_types import (
     sample_each,
     sample_rows,
 )
+from perdure.admin.problems.cluster_status import (
+    ClusterStatistics,
+    ClusterStatus,
+    PartitionStatus,
+)
+from perdure.admin.problems.failure_domains import find_domains, risks_of, up_nodes
+from perdure.admin.problems.problem_types import Problem, Severity
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.trim_policy import TrimStatistics

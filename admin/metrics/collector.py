@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator
 
 import perdure
 from perdure.access.authenticator import PortStatistics
-from perdure.admin.maintenance.checks.problems import count_findings
 from perdure.admin.metrics import (
     cluster_metrics,
     maintenance_metrics,
@@ -34,6 +33,7 @@ from perdure.admin.metrics.metric_types import (
 )
 from perdure.admin.metrics.node_statistics import NodeStatistics
 from perdure.admin.metrics.stream_metrics import collect_streams
+from perdure.admin.problems.checks.problems import count_findings
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.core.limits import STATISTICS_ROWS_PER_DAY_MAX
 from perdure.engine.tables.schedules import RunStatus

@@ -1,8 +1,8 @@
 """The JSON response to ``GET /health`` on the node port."""
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.admin.metrics.node_statistics import NodeStatistics
+from perdure.admin.problems.cluster_status import ClusterStatus
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import MemberState, StorageState
 from perdure.core.durations import format_duration

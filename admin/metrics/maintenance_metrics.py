@@ -2,9 +2,6 @@
 
 from collections.abc import Iterator
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus
-from perdure.admin.maintenance.log_maintenance import Verification
-from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.metrics.metric_types import (
     Row,
     Sample,
@@ -14,6 +11,9 @@ from perdure.admin.metrics.metric_types import (
     sample_each,
     sample_rows,
 )
+from perdure.admin.problems.cluster_status import ClusterStatus
+from perdure.admin.problems.metadata_inspection import MetadataStatus
+from perdure.admin.problems.verification import Verification
 
 _WAIT_REASONS = ("seal_quorum", "repair_copies", "repair_source")
 

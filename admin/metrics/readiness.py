@@ -6,8 +6,8 @@ node must be able to take over, with its own copies of the metadata, log and tab
 
 from collections.abc import Iterator
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus, PartitionStatus
-from perdure.admin.maintenance.problem_types import list_partitions
+from perdure.admin.problems.cluster_status import ClusterStatus, PartitionStatus
+from perdure.admin.problems.problem_types import list_partitions
 from perdure.cluster.protocol.membership import MemberState, StorageState
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX
 

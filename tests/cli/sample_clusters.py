@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from perdure.admin.maintenance.cluster_status import (
+from perdure.admin.problems.cluster_status import (
     ClusterStatus,
     NodeStatus,
     PartitionStatus,

@@ -19,9 +19,9 @@ from tests.simulation.harness.leadership.simulated_leadership import (
     SimulatedLeadership,
 )
 
-from perdure.admin.maintenance.cluster_status import clustered_status
-from perdure.admin.maintenance.link_problems import link_problems
-from perdure.admin.maintenance.problem_types import Severity
+from perdure.admin.problems.cluster_status import clustered_status
+from perdure.admin.problems.link_problems import link_problems
+from perdure.admin.problems.problem_types import Severity
 from perdure.cluster.protocol import membership, segment_chain
 from perdure.cluster.protocol.controller import BALANCE_PAUSE_MS, ControllerCore, Decision, View
 from perdure.cluster.protocol.disk_generation import StartDecision

@@ -8,7 +8,7 @@ import pytest
 from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
 from tests.simulation.harness.environment.loop import OWNER, SimLoop, run
 
-from perdure.admin.maintenance.pending_features import check_finalizable
+from perdure.admin.problems.pending_features import check_finalizable
 from perdure.cluster.protocol.membership import NodeMeta
 from perdure.core.errors import MembershipRefused, NotImplementedHere
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS

@@ -17,8 +17,8 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.http.request_recorder import REJECTIONS
 from perdure.admin.api.http.requests import Request, Response
-from perdure.admin.maintenance.problem_types import Severity
-from perdure.admin.maintenance.problems import problems
+from perdure.admin.problems.problem_types import Severity
+from perdure.admin.problems.problems import problems
 from perdure.core.errors import CredentialsRefused, CrossSiteRequest, PerdureError
 from perdure.node.config.enums import UiMode
 from perdure.node.config.values import Address

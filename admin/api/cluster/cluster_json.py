@@ -9,16 +9,16 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, given
-from perdure.admin.maintenance import problem_types
-from perdure.admin.maintenance.cluster_status import (
+from perdure.admin.problems import problem_types
+from perdure.admin.problems.cluster_status import (
     ClusterStatus,
     NodeStatus,
     PartitionStatus,
     ReplicaStatus,
 )
-from perdure.admin.maintenance.failure_domains import find_zones
-from perdure.admin.maintenance.node_problems import removal_blockers
-from perdure.admin.maintenance.problem_types import ProblemAction, Severity, TextSpan
+from perdure.admin.problems.failure_domains import find_zones
+from perdure.admin.problems.node_problems import removal_blockers
+from perdure.admin.problems.problem_types import ProblemAction, Severity, TextSpan
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leader_zones import leader_zones
 

@@ -11,7 +11,7 @@ from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
-from perdure.admin.maintenance.restart_safety import is_standalone
+from perdure.admin.problems.restart_safety import is_standalone
 from perdure.core.errors import MembershipRefused
 from perdure.core.limits import LOG_COPIES_MAX, TABLE_COPIES_MAX
 

@@ -9,7 +9,7 @@ from perdure.admin.api.cluster.cluster_json import NodeDetail, node_detail
 from perdure.admin.api.cluster.nodes import NO_SPARE, check_others_running, check_spare, plane_of
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
-from perdure.admin.maintenance.cluster_status import NodeStatus
+from perdure.admin.problems.cluster_status import NodeStatus
 from perdure.cluster.protocol import host_edits
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId

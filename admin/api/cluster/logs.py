@@ -29,9 +29,9 @@ from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
-from perdure.admin.maintenance.cluster_status import PartitionStatus
 from perdure.admin.maintenance.log_maintenance import LogMaintenance
 from perdure.admin.maintenance.recovery import replica_reports
+from perdure.admin.problems.cluster_status import PartitionStatus
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment, unsafe_close_of
 from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment

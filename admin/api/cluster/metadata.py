@@ -14,7 +14,7 @@ from perdure.admin.api.cluster.metadata_json import (
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
-from perdure.admin.maintenance.metadata_inspection import MetadataInspector
+from perdure.admin.problems.metadata_inspection import MetadataInspector
 from perdure.core.errors import MetadataUnavailable
 
 PREFIX = parameters.text("prefix", "Return only registers whose keys start with this prefix.")

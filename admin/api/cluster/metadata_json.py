@@ -6,7 +6,7 @@ import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, given
-from perdure.admin.maintenance import metadata_inspection
+from perdure.admin.problems import metadata_inspection
 
 Backend = Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["local", "members", "etcd"]})]
 

@@ -31,7 +31,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.admin.api.http.scatter import query_other_nodes
-from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
+from perdure.admin.problems.cluster_status import ClusterStatus, NodeStatus, PartitionStatus
 from perdure.cluster.protocol import host_edits, segment_chain, zone_quorum
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol.log_types import NodeId

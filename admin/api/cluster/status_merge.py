@@ -14,11 +14,11 @@ from perdure.access.caller import Caller
 from perdure.access.permissions import Permission
 from perdure.admin.api.cluster import cluster_json as json
 from perdure.admin.api.cluster.cluster_json import Cluster, cluster_json, problem_json
-from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, Silence
-from perdure.admin.maintenance.problem_groups import group_problems, merge_reports
-from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
-from perdure.admin.maintenance.problems import detect_problems
-from perdure.admin.maintenance.restart_safety import restart_blockers
+from perdure.admin.problems.cluster_status import ClusterStatus, NodeStatus, Silence
+from perdure.admin.problems.problem_groups import group_problems, merge_reports
+from perdure.admin.problems.problem_types import Problem, Severity, list_names
+from perdure.admin.problems.problems import detect_problems
+from perdure.admin.problems.restart_safety import restart_blockers
 from perdure.cluster.protocol.log_types import NodeId
 
 

@@ -11,7 +11,7 @@ from perdure.access.permissions import Permission
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
-from perdure.admin.maintenance.pending_features import check_finalizable, features_after
+from perdure.admin.problems.pending_features import check_finalizable, features_after
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.runtime.modes import as_cluster
 

@@ -11,7 +11,7 @@ from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
-from perdure.admin.maintenance.cluster_status import NodeStatus
+from perdure.admin.problems.cluster_status import NodeStatus
 from perdure.cluster.control.voter_moves import (
     VoterPolicy,
     check_voters,

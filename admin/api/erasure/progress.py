@@ -12,7 +12,7 @@ from perdure.admin.api.http.forwarding import ONE_PARTITION, OtherNode, on_recei
 from perdure.admin.api.http.json_types import Count, Time, format_time
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
-from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
+from perdure.admin.problems.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.core.errors import PerdureError
 from perdure.node.runtime.scrubber import SCRUB_TARGETS
 

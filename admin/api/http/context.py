@@ -13,9 +13,9 @@ from perdure.admin.api.http.requests import Request, Response, empty_response, j
 from perdure.admin.api.http.result_cache import SharedResults
 from perdure.admin.api.http.routes import Route, RouteOptions, Success
 from perdure.admin.api.http.totals_history import TotalsHistory
-from perdure.admin.maintenance.checks.scheduling import BackgroundChecks
 from perdure.admin.maintenance.cluster_access import ClusterAccess
-from perdure.admin.maintenance.node_components import NodeComponents
+from perdure.admin.problems.checks.scheduling import BackgroundChecks
+from perdure.admin.problems.node_components import NodeComponents
 from perdure.admin.sql.query_service import QueryService
 from perdure.core.clock import Clock
 from perdure.core.ids import InvocationId

@@ -1,1 +1,1 @@
-"""Finds work that is due but isn't advancing. The rule is in ``admin/maintenance/stalls.py``."""
+"""Finds work that is due but isn't advancing. The rule is in ``admin/problems/stalls.py``."""

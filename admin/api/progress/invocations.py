@@ -16,7 +16,7 @@ from perdure.admin.api.invocations.reading import InvocationReader
 from perdure.admin.api.invocations.reason_json import Reason
 from perdure.admin.api.invocations.running_steps import report_of
 from perdure.admin.api.invocations.wait_graph import LINKS_MAX
-from perdure.admin.maintenance.stalls import InvocationProgress
+from perdure.admin.problems.stalls import InvocationProgress
 from perdure.core.errors import BadRequest
 from perdure.core.ids import InvocationId, partition_key_of
 from perdure.core.limits import PERSISTENT_FAILURES

@@ -5,7 +5,7 @@ from functools import cache, partial
 
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.progress.slot_holders import SlotHolders, SlotKey, collect_holders
-from perdure.admin.maintenance.stalls import Queue
+from perdure.admin.problems.stalls import Queue
 from perdure.core.ids import partition_of
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invoked_index import split_queue

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TypeVar
 
-from perdure.admin.maintenance.stalls import Queue, QueueKind
+from perdure.admin.problems.stalls import Queue, QueueKind
 from perdure.core.ids import format_invocation_id
 from perdure.engine.tables.invocations import modified_at_ms, object_of
 from perdure.engine.tables.keys import sequence_suffix

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from perdure.admin.maintenance.certificates import CertificateFile, certificate_files, read_deciding
+from perdure.admin.problems.certificates import CertificateFile, certificate_files, read_deciding
 from perdure.cli.operations.diagnostics.findings import Finding, Level, ok
 from perdure.core.clock import Clock
 from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS

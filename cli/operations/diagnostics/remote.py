@@ -10,7 +10,7 @@ import contextlib
 import msgspec
 from msgspec.structs import replace
 
-from perdure.admin.maintenance.connection_problems import certificate_advice
+from perdure.admin.problems.connection_problems import certificate_advice
 from perdure.cli.operations.diagnostics.findings import Finding, Level, ok
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.message_codec import GUEST

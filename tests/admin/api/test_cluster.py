@@ -24,7 +24,7 @@ from perdure.admin.api.http.forwarding import OtherNode
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.routes import Router
 from perdure.admin.maintenance.cluster_access import ClusterAccess
-from perdure.admin.maintenance.cluster_status import clustered_status
+from perdure.admin.problems.cluster_status import clustered_status
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import (

@@ -16,7 +16,7 @@ from perdure.admin.api.dashboard import overview
 from perdure.admin.api.erasure import erase as erasure
 from perdure.admin.api.erasure import searches
 from perdure.admin.api.http.job_registry import JobFailure
-from perdure.admin.maintenance import scrub_progress
+from perdure.admin.problems import scrub_progress
 from perdure.core.ids import format_invocation_id
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config

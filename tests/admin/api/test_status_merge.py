@@ -12,16 +12,16 @@ from perdure.access.permissions import Grant, Permission
 from perdure.admin.api.cluster.cluster_json import Cluster
 from perdure.admin.api.cluster.status_merge import NodeReport, merged_status, own_report
 from perdure.admin.api.http.json_types import to_document
-from perdure.admin.maintenance.cluster_status import (
+from perdure.admin.problems.cluster_status import (
     ClusterStatus,
     MaintenanceResults,
     NodeStatus,
     Silence,
 )
-from perdure.admin.maintenance.handler_problems import HandlerFindings
-from perdure.admin.maintenance.metadata_inspection import MetadataStatus
-from perdure.admin.maintenance.pending_features import HeldBack
-from perdure.admin.maintenance.restart_safety import restart_blockers
+from perdure.admin.problems.handler_problems import HandlerFindings
+from perdure.admin.problems.metadata_inspection import MetadataStatus
+from perdure.admin.problems.pending_features import HeldBack
+from perdure.admin.problems.restart_safety import restart_blockers
 from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState

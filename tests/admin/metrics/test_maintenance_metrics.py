@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 from tests.cli.sample_clusters import TWO, cluster, partition
 
-from perdure.admin.maintenance.certificates import CertificateExpiry
-from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceResults
-from perdure.admin.maintenance.log_maintenance import Verification
-from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.metrics.maintenance_metrics import METRICS, collect_findings
+from perdure.admin.problems.certificates import CertificateExpiry
+from perdure.admin.problems.cluster_status import ClusterStatus, MaintenanceResults
+from perdure.admin.problems.metadata_inspection import MetadataStatus
+from perdure.admin.problems.verification import Verification
 from perdure.cluster.log.consistency_check import LsnRange, SegmentReport
 from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol.log_types import Member

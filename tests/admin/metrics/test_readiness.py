@@ -5,9 +5,9 @@ import pytest
 from msgspec.structs import replace
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceResults
-from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.metrics.readiness import readiness_blockers
+from perdure.admin.problems.cluster_status import ClusterStatus, MaintenanceResults
+from perdure.admin.problems.metadata_inspection import MetadataStatus
 from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol.membership import MemberState, StorageState
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX

@@ -13,7 +13,7 @@ from tests.cluster.metadata.simulated_quorum import (
 from tests.cluster.transport.fabric_harness import until
 from tests.simulation.harness.environment.disk import SimDisk
 
-from perdure.admin.maintenance.metadata_inspection import MetadataInspector
+from perdure.admin.problems.metadata_inspection import MetadataInspector
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.member_api import (

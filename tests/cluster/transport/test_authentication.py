@@ -29,7 +29,7 @@ from tests.cluster.transport.fabric_harness import (
 )
 from tests.cluster.transport.fabric_harness import SECRET as TLS_SECRET
 
-from perdure.admin.maintenance.connection_problems import certificate_advice
+from perdure.admin.problems.connection_problems import certificate_advice
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.transport.authentication import TlsFiles

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.compatibility.golden.playbook import Playbook
 from tests.node.invoker.transcripts import started
 
-from perdure.admin.maintenance.handler_problems import find_incompatibilities
+from perdure.admin.problems.handler_problems import find_incompatibilities
 from perdure.node.registry.versions import VERSION
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.node.snapshots.scheduler_harness import SchedulerHarness
 from tests.simulation.harness.environment.loop import SimLoop, run
 
-from perdure.admin.maintenance.scrub_progress import estimate_wait_ms
+from perdure.admin.problems.scrub_progress import estimate_wait_ms
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.limits import SCRUB_PAUSE_MS_MAX
 from perdure.core.task_set import cancel_and_wait

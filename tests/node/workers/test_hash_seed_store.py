@@ -3,7 +3,7 @@
 import asyncio
 from pathlib import Path
 
-from perdure.admin.maintenance.metadata_inspection import MetadataInspector
+from perdure.admin.problems.metadata_inspection import MetadataInspector
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.entropy import SystemEntropy
 from perdure.node.snapshots.formats.saved_registers import registers_to_save

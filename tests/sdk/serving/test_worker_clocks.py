@@ -7,7 +7,7 @@ from tests.admin.api.running_node import RunningNode
 from tests.sdk.connected_processes import Server, connected, server
 from tests.support.polling import wait_for
 
-from perdure.admin.maintenance import worker_watch
+from perdure.admin.problems import worker_watch
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ from tests.simulation.harness.environment.loop import SimLoop
 from tests.simulation.harness.node.simulated_node import KEYS, PARTITIONS
 from tests.simulation.harness.services.service import Program
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus, clustered_status
-from perdure.admin.maintenance.problem_types import Problem
-from perdure.admin.maintenance.problems import detect_problems
 from perdure.admin.maintenance.unsafe_close import UnsafeCloser
+from perdure.admin.problems.cluster_status import ClusterStatus, clustered_status
+from perdure.admin.problems.problem_types import Problem
+from perdure.admin.problems.problems import detect_problems
 from perdure.cluster.log.partition_register import partition_key
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.log_messages import ReadSegment, Records, Releases, Stores

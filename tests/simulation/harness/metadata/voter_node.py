@@ -16,7 +16,7 @@ from tests.simulation.harness.metadata.voter_machine import (
 
 from perdure.admin.api.cluster import voters
 from perdure.admin.api.http.requests import Request
-from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
+from perdure.admin.problems.cluster_status import ClusterStatus, NodeStatus
 from perdure.cluster.control.membership import Identify, Membership
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.raft.client import RaftMetadata
