@@ -25,7 +25,7 @@ from perdure.node.partition.activity import Activity
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.store import RuleStore
 from perdure.node.runtime.base import Runtime
-from perdure.node.runtime.scrubber import Scrubber
+from perdure.node.upkeep.scrubber import Scrubber
 from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.node.workers.connections import WorkerInfo
 from perdure.web.connection_pool import HttpClient

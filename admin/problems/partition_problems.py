@@ -21,7 +21,7 @@ from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.durations import format_duration
 from perdure.core.errors import StoreUnreadable
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
-from perdure.node.runtime.damaged_tables import damaged_file
+from perdure.node.upkeep.damaged_tables import damaged_file
 
 # A log with this many segments causes a warning that it isn't being trimmed.
 CHAIN_SEGMENTS_WARNING = 200

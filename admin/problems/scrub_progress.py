@@ -7,7 +7,7 @@ from perdure.admin.problems.node_components import NodeComponents
 from perdure.cluster.protocol.trim_policy import DurabilityMode
 from perdure.core.durations import format_duration
 from perdure.core.limits import SCRUB_DELAY_MS, SCRUB_PAUSE_MS_MAX
-from perdure.node.runtime.scrubber import ScrubTarget
+from perdure.node.upkeep.scrubber import ScrubTarget
 
 # A scrub that takes this much longer than estimated is reported as a problem.
 SCRUB_OVERDUE_MS = 3_600_000

@@ -14,7 +14,6 @@ from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration, S
 from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.failpoint import failpoint
 from perdure.node.config.model import Config
-from perdure.node.runtime.scrubber import SCRUB_FILES
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
@@ -32,6 +31,7 @@ from perdure.node.snapshots.formats.snapshot_format import Latest, SnapshotSet, 
 from perdure.node.snapshots.pruning.generation_pruning import delete_abandoned
 from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.split.split_protocol import Progress
+from perdure.node.upkeep.scrubber import SCRUB_FILES
 from perdure.storage import wal
 from perdure.storage.data_directory import COPIES_FOLDER, PARTITIONS_FOLDER
 from perdure.storage.disk import sync_path

@@ -12,10 +12,10 @@ from perdure.cluster.control.partition_leadership import Replica
 from perdure.core.executor import Executor
 from perdure.core.invariant import InvariantViolation
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.runtime import table_transfer
 from perdure.node.runtime.cluster_runtime import ClusterRuntime
 from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.runtime.table_transfer import Row
+from perdure.node.upkeep import table_transfer
+from perdure.node.upkeep.table_transfer import Row
 
 
 def run_seed(seed: int) -> Counter[str]:

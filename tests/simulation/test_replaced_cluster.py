@@ -11,8 +11,8 @@ from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.errors import SnapshotForeign
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots.destination.replacement_check import GetLastWork, Replacement
+from perdure.node.upkeep.scrubber import schedule_scrub
 
 pytestmark = pytest.mark.slow
 

@@ -17,11 +17,14 @@ from perdure.core.errors import PerdureError
 from perdure.core.limits import SCRUB_URGENT_MS
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.tables import scrubs
-from perdure.node.runtime.scrubber import SCRUB_TARGETS, Scrubber, schedule_scrub
+from perdure.node.runtime.modes import as_cluster
+from perdure.node.upkeep.scrubber import SCRUB_TARGETS, Scrubber, schedule_scrub
 
 
 def start_scrubber(harness: SchedulerHarness) -> Scrubber:
-    scrubber = Scrubber(harness.life.host, harness.scheduler, Supervisor())
+    scrubber = Scrubber(
+        harness.life.host, as_cluster(harness.life.host), harness.scheduler, Supervisor()
+    )
     scrubber.start()
     return scrubber
 
@@ -108,7 +111,7 @@ class _ScrubbingLife(NodeLife):
 
     async def _keep_scrubbing(self) -> None:
         supervisor = Supervisor()
-        scrubber = Scrubber(self.host, None, supervisor)
+        scrubber = Scrubber(self.host, as_cluster(self.host), None, supervisor)
         scrubber.start()
         try:
             while True:
@@ -134,7 +137,7 @@ def test_acknowledged_invocations_survive_scrubs(
 ) -> None:
     """The log's files are discarded all the time, under power losses, kills and full disks."""
     monkeypatch.setattr(simulated_node, "SIZES", replace(simulated_node.SIZES, small_file=32768))
-    monkeypatch.setattr("perdure.node.runtime.scrubber._CHECK_S", 0.05)
+    monkeypatch.setattr("perdure.node.upkeep.scrubber._CHECK_S", 0.05)
     happened = Counter[str]()
     for seed in seeds:
         with repeatable(seed):
@@ -153,7 +156,7 @@ def test_log_is_not_scrubbed_for_an_erasure_from_before_a_restore(is_inherited: 
         lsns = [each.processor.store.scrubs.get(scrubs.SCRUB_KEY).lsn for each in host.partitions]
         lsns[0] -= not is_inherited
         oldest = host.writer.wal.oldest_seq()
-        scrubber = Scrubber(host, None, Supervisor(), lsns)
+        scrubber = Scrubber(host, as_cluster(host), None, Supervisor(), lsns)
         scrubber.start()
         await asyncio.sleep(20)
         assert not scrubber.pending("log")

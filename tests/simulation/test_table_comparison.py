@@ -12,8 +12,8 @@ from perdure.cluster.protocol.table_digests import TablesComparison, live_replic
 from perdure.core.errors import PartitionUnavailable
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.engine.tables.objects import StateEntry
-from perdure.node.runtime import table_comparison
-from perdure.node.runtime.table_comparison import compare_now
+from perdure.node.upkeep import table_comparison
+from perdure.node.upkeep.table_comparison import compare_now
 from perdure.storage.kv_store import Snapshot
 
 PARTITION = 1

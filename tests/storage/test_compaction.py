@@ -16,7 +16,7 @@ from perdure.core.executor import SingleThreadExecutor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import MIB
 from perdure.node.node_storage import FolderStorage
-from perdure.node.runtime.compactor import CompactionPorts, Compactor
+from perdure.node.upkeep.compactor import CompactionPorts, Compactor
 from perdure.storage.compaction import Compaction
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_files import read_value

@@ -14,7 +14,7 @@ from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.problems.scrub_progress import estimate_wait_ms, find_stuck_scrubs
 from perdure.core.errors import PerdureError
-from perdure.node.runtime.scrubber import SCRUB_TARGETS
+from perdure.node.upkeep.scrubber import SCRUB_TARGETS
 
 ERASURE_AT = "/perdure/erasure"
 _FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader

@@ -20,7 +20,7 @@ from perdure.admin.problems import scrub_progress
 from perdure.core.ids import format_invocation_id
 from perdure.core.limits import ADMIN_BODY_BYTES_MAX
 from perdure.node.config.model import Config
-from perdure.node.runtime import scrubber
+from perdure.node.upkeep import scrubber
 
 STREET, CUSTOMER = "17 Example Street", "cust-4711"
 LABEL = {"x-perdure-labels": f"customer={CUSTOMER}"}

@@ -7,7 +7,7 @@ from perdure.admin.api.erasure.lineage import Lineage
 from perdure.admin.api.erasure.pages import ErasureLink
 from perdure.admin.api.erasure.searches import mentions
 from perdure.engine.tables.table_rows import TableId
-from perdure.node.runtime.scrubber import SCRUB_TARGETS
+from perdure.node.upkeep.scrubber import SCRUB_TARGETS
 
 
 def test_every_table_and_file_is_listed() -> None:

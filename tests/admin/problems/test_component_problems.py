@@ -57,7 +57,8 @@ _FOLDERS = {
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
-    "runtime": ("compaction", "scrubs", "read-only"),
+    "runtime": ("read-only",),
+    "upkeep": ("compaction", "scrubs"),
     "split": ("split",),
     "tracing": ("traces",),
 }

@@ -10,7 +10,7 @@ from tests.simulation.harness.environment.loop import SimLoop, run
 from perdure.cluster.log.log_follower import Follower
 from perdure.core.invariant import InvariantViolation
 from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.runtime.table_transfer import TableDownload
+from perdure.node.upkeep.table_transfer import TableDownload
 
 
 class _Observer:

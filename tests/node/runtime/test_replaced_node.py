@@ -12,8 +12,8 @@ from tests.support.snapshot_generations import SECOND
 from perdure.core.clock import SystemClock
 from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
 from perdure.node.config.model import SnapshotsConfig
-from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots.destination.generations import read_generations, start_generation
+from perdure.node.upkeep.scrubber import schedule_scrub
 from perdure.storage.object_store import DirectoryStore
 
 

@@ -15,7 +15,6 @@ from tests.simulation.harness.node.simulated_node import HEALED, PARTITIONS, Nod
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Invoke
-from perdure.node.runtime.scrubber import schedule_scrub, touch_partitions
 from perdure.node.snapshots.continuous.continuous_backup import (
     ContinuousBackup,
     ContinuousBackupPorts,
@@ -35,6 +34,7 @@ from perdure.node.snapshots.scheduler import SnapshotScheduler
 from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.upkeep.scrubber import schedule_scrub, touch_partitions
 from perdure.storage.encrypted_store import SealedStore
 
 NEVER = SnapshotPolicy(interval_ms=None, records=None)

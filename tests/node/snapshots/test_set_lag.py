@@ -7,9 +7,9 @@ from tests.node.snapshots.scheduler_harness import SchedulerHarness, play
 from tests.simulation.harness.environment.object_store import BucketFaults
 
 from perdure.core.task_set import cancel_and_wait
-from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.set_lag import SetLag
+from perdure.node.upkeep.scrubber import touch_partitions
 
 
 @pytest.mark.parametrize(("changed", "excess_ms"), [("tables", 2_000), ("registers", 61_000)])

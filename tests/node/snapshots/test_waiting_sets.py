@@ -15,7 +15,6 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import FEWER_SETS
 from perdure.node.config.model import Config, SnapshotsConfig
 from perdure.node.config.resolution import settings
-from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.runtime.snapshot_setup import snapshot_policy
 from perdure.node.snapshots import policy
 from perdure.node.snapshots.formats.increment_format import increment_key
@@ -26,6 +25,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
     SnapshotSet,
 )
 from perdure.node.snapshots.policy import SnapshotPolicy, TailProgress, longest_wait_ms, may_wait
+from perdure.node.upkeep.scrubber import schedule_scrub
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 DEFAULT = snapshot_policy(SnapshotsConfig())

@@ -17,7 +17,6 @@ from perdure.core.errors import ErasedDataPinned, ObjectStoreUnavailable, Snapsh
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.config.model import Config, SnapshotsConfig
-from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import scheduler
 from perdure.node.snapshots.continuous import backup_queue, continuous_backup
 from perdure.node.snapshots.destination.generations import read_generations
@@ -35,6 +34,7 @@ from perdure.node.snapshots.pruning.increment_pruning import list_increments
 from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.snapshots.restore.restore_points import list_periods, select_backup
 from perdure.node.snapshots.sets import repository
+from perdure.node.upkeep.scrubber import schedule_scrub
 from perdure.storage.object_store import DirectoryStore
 
 _POLICY = SnapshotPolicy(interval_ms=900_000, records=None)

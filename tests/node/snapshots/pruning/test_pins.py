@@ -17,7 +17,6 @@ from perdure.core.errors import (
 )
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
 from perdure.engine.tables.scrubs import SCRUB_KEY
-from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots.destination.generations import (
     OwnGeneration,
     read_generations,
@@ -44,6 +43,7 @@ from perdure.node.snapshots.pruning.retention import GENERATION_RETENTION_MS
 from perdure.node.snapshots.restore.restore import verify_set
 from perdure.node.snapshots.sets.pin_keeper import PinKeeper
 from perdure.node.snapshots.sets.repository import SnapshotRepository
+from perdure.node.upkeep.scrubber import schedule_scrub
 
 
 def make_set(number: int, software: str, apply_version: int) -> SnapshotSet:

@@ -21,7 +21,6 @@ from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.runtime.table_transfer import replace_tables
 from perdure.node.snapshots.formats.snapshot_files import read_usable_manifest
 from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
@@ -36,6 +35,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
 )
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup, UnpackedTables
 from perdure.node.snapshots.restore.snapshot_source import Row, SnapshotSource, SnapshotStore
+from perdure.node.upkeep.table_transfer import replace_tables
 from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore
 

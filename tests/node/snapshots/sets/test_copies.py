@@ -12,8 +12,8 @@ from tests.simulation.harness.environment.limited_disk import TABLE_BYTES, Limit
 
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.core.limits import COPY_MARGIN_BYTES, MIB
-from perdure.node.runtime.disk_space import space_for_sets
 from perdure.node.snapshots.formats.table_backup import LmdbTableBackup
+from perdure.node.upkeep.disk_space import space_for_sets
 from perdure.storage.kv_store import MapFull
 from perdure.storage.lmdb_store import LmdbStore
 

@@ -36,9 +36,9 @@ from perdure.cluster.protocol.membership import (
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
 from perdure.core.limits import TRIM_NEW_REPLICA_MS
-from perdure.node.runtime import table_transfer
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS
+from perdure.node.upkeep import table_transfer
+from perdure.node.upkeep.log_trimmer import WITHOUT_SNAPSHOTS
 
 KINDS = ("kill", "kill", "power", "stop", "freeze", "slow", "reset", "isolate", "unknown")
 

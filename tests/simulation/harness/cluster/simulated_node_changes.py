@@ -23,7 +23,7 @@ from perdure.cluster.metadata.register_store import CasOutcome, Versioned
 from perdure.cluster.protocol.copy_changes import Copies
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS
+from perdure.node.upkeep.log_trimmer import WITHOUT_SNAPSHOTS
 
 if TYPE_CHECKING:
     from tests.simulation.harness.cluster.simulated_split import SplittingCluster

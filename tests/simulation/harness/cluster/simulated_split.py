@@ -42,7 +42,6 @@ from perdure.core.task_set import cancel_and_wait
 from perdure.node.config.model import ClusterConfig, Config
 from perdure.node.config.values import Address
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.destination.generations import OwnGeneration
 from perdure.node.snapshots.formats.saved_registers import SPLIT_KEY
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
@@ -58,6 +57,7 @@ from perdure.node.split import split_state
 from perdure.node.split.split_protocol import SplitParticipant
 from perdure.node.split.split_state import Phase, SplitState, stage_of
 from perdure.node.split.split_steps import NodeSplitSteps
+from perdure.node.upkeep.scrubber import touch_partitions
 from perdure.storage import wal
 from perdure.storage.object_store import ObjectStore
 

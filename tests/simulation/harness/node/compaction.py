@@ -8,7 +8,7 @@ from tests.simulation.harness.environment.ports import SimStore, SimTables
 from tests.simulation.harness.node.simulated_node import NodeLife
 
 from perdure.core.ids import PartitionId
-from perdure.node.runtime.compactor import CompactionPorts
+from perdure.node.upkeep.compactor import CompactionPorts
 from perdure.storage.compaction import MissedChanges, Range, Row, Usage
 from perdure.storage.memory import MemoryStore, MemoryTables
 

@@ -24,13 +24,13 @@ from tests.simulation.harness.node.simulated_node import PARTITIONS, Faults, Nod
 
 from perdure.core.errors import PerdureError
 from perdure.core.limits import DISK_FREE_BYTES_MIN
-from perdure.node.runtime.scrubber import touch_partitions
 from perdure.node.snapshots.formats.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.scheduler import SnapshotScheduler
 from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 from perdure.node.snapshots.sets.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.sets.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.node.upkeep.scrubber import touch_partitions
 
 
 @dataclass

@@ -54,11 +54,11 @@ from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.partition.gateway import LocalPartition
 from perdure.node.partition.rule_adoption import RuleSource
-from perdure.node.runtime.compactor import CompactionPorts
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.sources.connectors import open_source
 from perdure.node.sources.interface import OpenSource
+from perdure.node.upkeep.compactor import CompactionPorts
 from perdure.proto import service_pb2 as pb
 from perdure.storage.wal import WalSizes
 

@@ -22,8 +22,9 @@ from perdure.engine.tables.meta import META_KEY, Meta, drop_partial, read_meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
-from perdure.node.runtime.table_reader import TableReader
-from perdure.node.runtime.table_transfer import (
+from perdure.node.snapshots.formats.table_digest import TableDigest
+from perdure.node.upkeep.table_reader import TableReader
+from perdure.node.upkeep.table_transfer import (
     STORE_SILENCE_MS,
     TABLES_RETRY_MS,
     TABLES_STALL_MS,
@@ -31,7 +32,6 @@ from perdure.node.runtime.table_transfer import (
     TableServer,
     copy_tables,
 )
-from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.kv_store import KeyValueStore, Snapshot
 from perdure.storage.lmdb_store import LmdbStore

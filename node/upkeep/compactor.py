@@ -18,7 +18,7 @@ from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import COMPACTION_SLACK_BYTES, DISK_CHECK_INTERVAL_MS, MIB
 from perdure.core.structured_logging import logger
-from perdure.node.runtime.compaction_policy import CompactionSchedule
+from perdure.node.upkeep.compaction_policy import CompactionSchedule
 from perdure.storage.compaction import CompactableStore, Compaction, Usage
 
 log = logger("partition")

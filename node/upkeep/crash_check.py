@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from perdure.core.structured_logging import logger
-from perdure.node.runtime.damaged_tables import DamagedTables
+from perdure.node.upkeep.damaged_tables import DamagedTables
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 from perdure.storage.disk import OsDisk
 

@@ -17,7 +17,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.cluster.protocol.trim_policy import DEAD_REPLICA_LAG_MS_MAX, DurabilityMode, TrimPolicy
 from perdure.core.errors import MetadataUnavailable
 from perdure.core.limits import DEAD_REPLICA_LAG_BYTES_MAX, TRIM_NEW_REPLICA_MS
-from perdure.node.runtime.log_trimmer import (
+from perdure.node.upkeep.log_trimmer import (
     TRIM_CHECK_MS,
     WITHOUT_SNAPSHOTS,
     LogTrimmer,

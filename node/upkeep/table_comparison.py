@@ -34,9 +34,9 @@ from perdure.engine.commands.commands import CompareTables
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition, propose_and_wait
 from perdure.node.routing.routed_gateway import RoutedGateway
-from perdure.node.runtime.partition_replica import PartitionReplica
-from perdure.node.runtime.table_reader import TableReader
 from perdure.node.snapshots.formats.table_digest import TableDigest
+from perdure.node.upkeep.replica import Replica
+from perdure.node.upkeep.table_reader import TableReader
 from perdure.storage.kv_store import Snapshot
 
 log = logger("partition")
@@ -66,7 +66,7 @@ class TableComparer:
         self,
         plane: ControlPlane,
         partitions: list[LocalPartition],
-        replicas: Mapping[int, PartitionReplica],
+        replicas: Mapping[int, Replica],
         reader: TableReader,
         clock: Clock,
         supervisor: Supervisor,
@@ -102,7 +102,7 @@ class TableComparer:
 
     # --- Decisions ------------------------------------------------------------------------------
 
-    def _check(self, partition: int, replica: PartitionReplica) -> None:
+    def _check(self, partition: int, replica: Replica) -> None:
         comparison = self.result(partition)
         if comparison is not None and comparison.wrong:
             self._log_once(partition, comparison)
@@ -113,9 +113,7 @@ class TableComparer:
                 self._partitions[partition].leader.propose(CompareTables(), 0, _ignore)
                 self._compared_at[partition] = self._clock.monotonic()
 
-    def _repair(
-        self, partition: int, replica: PartitionReplica, comparison: TablesComparison
-    ) -> None:
+    def _repair(self, partition: int, replica: Replica, comparison: TablesComparison) -> None:
         """Starts replacing divergent local tables with a correct copy.
 
         Nothing happens until the other nodes have had time to see the difference. If this node is

@@ -14,10 +14,10 @@ from perdure.core.errors import PartitionUnavailable
 from perdure.core.executor import SingleThreadExecutor
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.rpc_messages import CopyTables
-from perdure.node.runtime.table_comparison import TableComparer
-from perdure.node.runtime.table_reader import TableReader
-from perdure.node.runtime.table_transfer import TableServer
 from perdure.node.snapshots.formats.table_digest import TableDigest
+from perdure.node.upkeep.table_comparison import TableComparer
+from perdure.node.upkeep.table_reader import TableReader
+from perdure.node.upkeep.table_transfer import TableServer
 from perdure.storage import lmdb_store
 from perdure.storage.lmdb_store import LmdbStore
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from perdure.core.limits import DISK_FREE_BYTES_MIN, MIB
-from perdure.node.runtime.compaction_policy import CompactionSchedule, reserve_bytes
+from perdure.node.upkeep.compaction_policy import CompactionSchedule, reserve_bytes
 from perdure.storage.compaction import Usage
 
 

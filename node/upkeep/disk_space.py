@@ -31,9 +31,9 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.stream_commands import CreateStream, Publish
 from perdure.node.partition.gateway import LocalPartition
-from perdure.node.runtime.compaction_policy import reserve_bytes
-from perdure.node.runtime.compactor import CompactionPorts, Compactor, CompactorStatistics
-from perdure.node.runtime.recovery import StoragePorts
+from perdure.node.upkeep.compaction_policy import reserve_bytes
+from perdure.node.upkeep.compactor import CompactionPorts, Compactor, CompactorStatistics
+from perdure.node.upkeep.storage_ports import StoragePorts
 from perdure.storage.compaction import Usage
 
 log = logger("node")

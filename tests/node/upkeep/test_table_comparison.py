@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from perdure.core.errors import OutcomeUnknown
-from perdure.node.runtime.table_comparison import _begin_comparison
+from perdure.node.upkeep.table_comparison import _begin_comparison
 
 
 @pytest.mark.parametrize("is_lost", [False, True])

@@ -29,7 +29,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
 from perdure.core.limits import TRIM_NEW_REPLICA_MS
 from perdure.core.structured_logging import logger
-from perdure.node.runtime.partition_replica import PartitionReplica
+from perdure.node.upkeep.replica import Replica
 
 log = logger("partition")
 
@@ -48,7 +48,7 @@ class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
     """The node state that trimming decisions depend on."""
 
     plane: ControlPlane
-    replicas: Mapping[int, PartitionReplica]
+    replicas: Mapping[int, Replica]
     clock: Clock
     policy: TrimPolicy
     # Returns the LSN up to which snapshots cover a partition, or None if they can't be relied on.

@@ -38,7 +38,7 @@ from perdure.engine.tables.meta import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
-from perdure.node.runtime.table_reader import TableReader
+from perdure.node.upkeep.table_reader import TableReader
 from perdure.storage.kv_store import KeyValueStore, MapFull
 
 if TYPE_CHECKING:  # only clusters transfer tables

@@ -9,10 +9,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal, Protocol, TypeVar
 
 import msgspec
 
+from perdure.cluster.log.group_commit import WalWriter
+from perdure.core.clock import Clock
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.executor import run_in_executor
 from perdure.core.ids import PartitionId, first_partition_key
@@ -23,14 +25,15 @@ from perdure.core.task_supervisor import Supervisor
 from perdure.core.timer import Timer
 from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
-from perdure.node.partition.gateway import Gateway, propose_and_wait
+from perdure.node.partition.gateway import Gateway, LocalPartition, propose_and_wait
 from perdure.node.partition.processor import Processor
-from perdure.node.runtime.base import Runtime
-from perdure.node.runtime.modes import as_cluster
+from perdure.node.upkeep.disk_space import DiskSpace
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
+    from perdure.cluster.control.control_plane import ControlPlane
     from perdure.node.snapshots.scheduler import SnapshotScheduler
+    from perdure.node.upkeep.damaged_tables import DamagedTables
 
 log = logger("node")
 
@@ -49,6 +52,29 @@ _ADOPTED_FILE = "SCRUBS"
 SCRUB_FILES = (_PROGRESS_FILE, _ADOPTED_FILE)
 _CHECK_S = SCRUB_CHECK_MS / 1000
 _OTHERS_WAIT_S = 10.0
+
+
+class ScrubbedNode(Protocol):
+    """The part of a runtime that a scrub uses."""
+
+    clock: Clock
+    disk_space: DiskSpace
+    gateway: Gateway
+    partitions: list[LocalPartition]
+    writer: WalWriter
+
+    def recycle(self) -> None: ...
+
+
+class ScrubbedCluster(Protocol):
+    """The part of a cluster's runtime that a scrub uses."""
+
+    damaged_tables: "DamagedTables"
+    plane: "ControlPlane"
+
+    def is_replica(self, partition: int) -> bool: ...
+
+    async def discard_tables(self, partition: int) -> None: ...
 
 
 async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
@@ -79,7 +105,8 @@ class Scrubber:
 
     def __init__(
         self,
-        runtime: Runtime,
+        runtime: ScrubbedNode,
+        cluster: ScrubbedCluster | None,
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
         restored_lsns: Sequence[int] = (),
@@ -89,7 +116,7 @@ class Scrubber:
         # The start time of each running scrub.
         self.began_ms: dict[ScrubTarget, int] = {}
         self._runtime = runtime
-        self._cluster = as_cluster(runtime)
+        self._cluster = cluster
         self._snapshots = snapshots
         self._supervisor = supervisor
         self._restored_lsns = dict(enumerate(restored_lsns))
@@ -106,7 +133,7 @@ class Scrubber:
         self._adopted = self._read(_ADOPTED_FILE, dict[int, Scrub]) or {}
         self._forced = None
         if self._cluster is not None and snapshots is not None:
-            from perdure.node.runtime.forced_snapshots import ForcedSnapshots
+            from perdure.node.upkeep.forced_snapshots import ForcedSnapshots
 
             self._forced = ForcedSnapshots(self._cluster.plane, self._replace_snapshots)
 

@@ -1,0 +1,1 @@
+"""Background work on a node's log and tables: compaction, trimming, comparison and scrubbing."""
