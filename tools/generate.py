@@ -14,11 +14,11 @@ from tools.website import llms_text
 
 # Each page, and the module that prints it.
 _PAGES = {
-    "docs/admin-api.md": "perdure.admin.api.openapi.reference_page",
-    "docs/cli.md": "perdure.cli.reference_page",
-    "docs/configuration.md": "perdure.node.config.reference_page",
+    "docs/admin-api.md": "tools.admin_api_reference",
+    "docs/cli.md": "tools.cli_reference",
+    "docs/configuration.md": "tools.configuration_reference",
     "docs/errors/README.md": "tools.error_index",
-    "docs/metrics.md": "perdure.admin.metrics.reference_page",
+    "docs/metrics.md": "tools.metrics_reference",
     "docs/python/api.md": "tools.api_reference",
 }
 # The tests that update their expected output when they run with --rewrite.

@@ -14,9 +14,10 @@ import pytest
 from tests.cli.command_tree import COMMANDS
 from tests.cli.terminal import Terminal
 from tests.support.polling import DEADLINE_SECONDS
+from tools import cli_reference
 
 import perdure
-from perdure.cli import exit_codes, main, reference_page
+from perdure.cli import exit_codes, main
 from perdure.cli.main import VERBS, cli
 from perdure.cli.options import identifier
 from perdure.cli.output import plain, style
@@ -45,7 +46,7 @@ def test_every_command_has_help_and_json(terminal: Terminal, words: tuple[str, .
 
 
 def test_reference_page_is_current() -> None:
-    assert PAGE.read_text() == reference_page.render(), f"run: {reference_page.COMMAND}"
+    assert PAGE.read_text() == cli_reference.render(), f"run: {cli_reference.COMMAND}"
 
 
 def test_help_lists_commands_by_task_without_importing_them() -> None:

@@ -7,9 +7,9 @@ import pytest
 from jsonschema import Draft202012Validator
 from openapi_spec_validator import OpenAPIV31SpecValidator
 from tests.admin.api.running_node import RunningNode
+from tools.admin_api_reference import text
 
 from perdure.admin.api.application import ROUTES
-from perdure.admin.api.openapi.reference_page import text
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "admin-api.md"
 _NO_INVOCATION = "inv_1fmPlbwpWQrD0rnsHzjJVkZOYvlfu94Ctn"

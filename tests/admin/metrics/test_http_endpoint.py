@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 from tests.admin.metrics.metrics_harness import PARTITION_COUNT, MetricsHarness, ScenarioRunner, ask
+from tools.metrics_reference import text
 
 from perdure.admin.metrics.http_endpoint import MetricsEndpoint
-from perdure.admin.metrics.reference_page import text
 from perdure.core.executor import SingleThreadExecutor
 from perdure.core.invariant import InvariantViolation
 from perdure.node.ingress.node_health import NodeHealth

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
+from tools.configuration_reference import text
+
 from perdure.node.config.model import settings
-from perdure.node.config.reference_page import text
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "configuration.md"
 
