@@ -22,7 +22,7 @@ from perdure import (
     step,
     sync,
 )
-from perdure.admin.api.reruns import retries
+from perdure.admin.api.reruns import verdicts
 from perdure.admin.api.reruns.retry_messages import RetryOptions
 from perdure.sdk.steps.step_options import DeclaredSteps
 
@@ -821,15 +821,15 @@ def test_call_that_fails_again_is_left_alone_while_its_caller_handles_that(durab
 def test_simultaneous_retry_does_not_start_over_what_has_just_continued(durable, monkeypatch):
     run = fail(durable, order, "plain")
     outages.clear()
-    survey_repeated = retries._survey_repeated
+    survey_repeated = verdicts._survey_repeated
 
     async def continue_first(context, target, row, point):
         if point is None:  # The other request finishes while this one is checking.
-            await retries.submit(context, [run.id], RetryOptions(from_failure=True))
+            await verdicts.submit(context, [run.id], RetryOptions(from_failure=True))
             await asyncio.sleep(0.1)
         return await survey_repeated(context, target, row, point)
 
-    monkeypatch.setattr(retries, "_survey_repeated", continue_first)
+    monkeypatch.setattr(verdicts, "_survey_repeated", continue_first)
     assert durable.client.list(status="failed").retry().done == 0
     durable.advance(seconds=5)
     assert done == ["charge", "mail"]

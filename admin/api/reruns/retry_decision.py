@@ -1,6 +1,6 @@
 """Decides what a bulk retry does with one invocation.
 
-``retries.py`` collects the facts, and ``bulk_retry.py`` runs any compensations that come first.
+``verdicts.py`` collects the facts, and ``bulk_retry.py`` runs any compensations that come first.
 """
 
 from collections.abc import Collection, Iterator

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from tests.admin.api.remote_partitions import node, row
 
-from perdure.admin.api.reruns.retries import RetryOptions, submit
 from perdure.admin.api.reruns.retry_decision import Decision, Facts, decide
 from perdure.admin.api.reruns.retry_order import RetryPosition, split_into_rounds
+from perdure.admin.api.reruns.verdicts import RetryOptions, submit
 from perdure.core.errors import NotImplementedHere
 
 ALL = ("handled", "superseded", "unverified")

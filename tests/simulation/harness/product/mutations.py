@@ -14,7 +14,7 @@ from tests.simulation.harness.product import scenario as s
 from tests.simulation.harness.product.families import AnyScenario
 
 from perdure import Retry
-from perdure.admin.api.reruns import retries, starting
+from perdure.admin.api.reruns import starting, verdicts
 from perdure.admin.api.reruns.safety import descendants, repeated_calls
 from perdure.core import hashing
 from perdure.core.ids import InvocationId
@@ -543,7 +543,7 @@ _RERUNS = [
     Mutation(
         "retries-repeat-only-once",
         "a call is left to a caller that repeats it",
-        patch.object(retries, "find_repetition", _never_repeated),
+        patch.object(verdicts, "find_repetition", _never_repeated),
         _scenario(_handler(s.Call(2, body=(s.Gate(3),), is_awaited=True))),
     ),
 ]

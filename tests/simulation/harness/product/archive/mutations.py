@@ -9,7 +9,7 @@ from tests.simulation.harness.product.archive import tenant
 from tests.simulation.harness.product.archive.simulation import COUNTED, EXPIRES
 from tests.simulation.harness.product.mutations import Mutation, Patch
 
-from perdure.admin.api.reruns import retries
+from perdure.admin.api.reruns import verdicts
 from perdure.admin.api.reruns.safety import repeated_calls
 from perdure.admin.api.reruns.safety.undone_calls import ExpiredCalls
 from perdure.engine import statistics
@@ -105,14 +105,14 @@ MUTATIONS = [
         tenant.ONCE,
         "an archived failure that made calls isn't started over",
         patch.object(
-            retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
+            verdicts, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
         ),
         _daily("parent", _FAIL, s.Retry(from_failure=False)),
     ),
     Mutation(
         tenant.ONCE,
         "a caller doesn't continue with the call that has replaced its own",
-        patch.object(retries, "_is_replacement", lambda *_: False),
+        patch.object(verdicts, "_is_replacement", lambda *_: False),
         s.Scenario(
             (s.Story("delegate", (_FAIL, s.ReuseChild(), s.Retry())),),
             (s.Visit(), s.Visit(), s.Visit(ticks=2)),

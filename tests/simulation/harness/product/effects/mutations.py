@@ -13,7 +13,7 @@ from tests.simulation.harness.product.mutations import Mutation
 from tests.simulation.harness.product.scenario import Action
 
 from perdure import Retry
-from perdure.admin.api.reruns import bulk_retry, retries, starting
+from perdure.admin.api.reruns import bulk_retry, starting, verdicts
 from perdure.admin.api.reruns.safety import failure_points, stored_failures
 from perdure.admin.api.reruns.safety.failure_points import FailurePoint
 from perdure.core import hashing
@@ -43,8 +43,8 @@ from perdure.sdk.runtime.sagas.saga_reports import SagaReports
 from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.signal_inbox import SignalInbox
 
-_sleep, _send, _decide = commands.sleep, commands.send, retries.decide
-_resume = retries._resume
+_sleep, _send, _decide = commands.sleep, commands.send, verdicts.decide
+_resume = verdicts._resume
 _encode_ending = RunState.encode_ending
 _lookup = attempts.notification_lookup
 _retain, _write_journal = rerun.retain, runs.write_journal
@@ -139,7 +139,7 @@ _BOOKINGS = [
     Mutation(
         "retries-repeat-no-standing-booking",
         "a bulk retry skips an invocation with a succeeded saga",
-        patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["saga_succeeded"])),
+        patch.object(verdicts, "decide", lambda facts, *_: _decide(facts, ["saga_succeeded"])),
         _two((t.Saga(3, (t.Book(4),)), _BUG), (t.Saga(5, (t.Book(6), _BUG)),)),
     ),
     Mutation(
@@ -151,7 +151,7 @@ _BOOKINGS = [
     Mutation(
         "newest-write-wins",
         "a bulk retry skips a superseded call",
-        patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["superseded"])),
+        patch.object(verdicts, "decide", lambda facts, *_: _decide(facts, ["superseded"])),
         _two((_BUG, t.Write(3)), (t.Write(4),), target="debounced", key=1),
     ),
     Mutation(
@@ -207,7 +207,7 @@ _CALLS = [
     Mutation(
         "retries-repeat-what-is-wanted",
         "a bulk retry skips a failure that its caller has handled",
-        patch.object(retries, "decide", lambda facts, *_: _decide(facts, ["handled"])),
+        patch.object(verdicts, "decide", lambda facts, *_: _decide(facts, ["handled"])),
         _one(t.Try(2, (t.Call(3, (_BUG,)),))),
     ),
 ]
@@ -321,7 +321,7 @@ _CONTINUING = [
     Mutation(
         "continuing-keeps-keys",
         "a continued compensation keeps its idempotency key",
-        patch.object(retries, "_resume", _resume_with_new_keys),
+        patch.object(verdicts, "_resume", _resume_with_new_keys),
         _continuing(t.Saga(2, (t.Book(3, refund=t.Step(failure="broken")), _BUG))),
     ),
     Mutation(

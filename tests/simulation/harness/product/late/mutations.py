@@ -21,7 +21,7 @@ from tests.simulation.harness.product.late.invariants import CONTINUES, EFFECTS,
 from tests.simulation.harness.product.late.stories import EarlierRetry, Retention, Scenario
 from tests.simulation.harness.product.mutations import Mutation, Patch
 
-from perdure.admin.api.reruns import retries, starting
+from perdure.admin.api.reruns import starting, verdicts
 from perdure.admin.api.reruns.safety import evidence
 from perdure.admin.api.reruns.safety.undone_calls import ExpiredCalls
 from perdure.engine.invocations import failed_callers, late_results
@@ -67,7 +67,7 @@ def _deciding(name: str, value: bool) -> Patch:
 
 _NO_MARKS = patch.object(failed_callers, "_remember", lambda *_: None)
 _NO_EXPIRED_CALLS = patch.object(
-    retries, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
+    verdicts, "find_expired_calls", AsyncMock(return_value=ExpiredCalls([], [], [], []))
 )
 _NO_REFUSAL = patch.object(starting, "_check_expired", AsyncMock(return_value=[]))
 _REFUNDED_SEND = Saga(2, (_FAILING_SEND, _FAIL))
