@@ -6,8 +6,6 @@ release respects those when it places replicas. A node publishes its roles at ea
 upgrade restores them.
 """
 
-import re
-
 from msgspec.structs import replace
 
 from perdure.cluster.protocol.membership import (
@@ -17,6 +15,7 @@ from perdure.cluster.protocol.membership import (
     NodeRole,
 )
 from perdure.core.errors import DataDirectoryTooNew
+from perdure.core.releases import is_older, parse_release
 
 # Earlier releases ignore ``required_release``, and only a newer format keeps them from joining.
 _FIRST_CHECKING_RELEASE = "0.10.0"
@@ -24,7 +23,7 @@ _FIRST_CHECKING_RELEASE = "0.10.0"
 
 def is_too_old(release: str, cluster: ClusterMeta) -> bool:
     """Returns whether a release is known to be older than the cluster requires."""
-    return () < _minor_release(release) < _minor_release(cluster.required_release)
+    return is_older(release, cluster.required_release)
 
 
 def check_release(release: str, cluster: ClusterMeta) -> None:
@@ -38,9 +37,9 @@ def check_release(release: str, cluster: ClusterMeta) -> None:
 
 def require(cluster: ClusterMeta, release: str) -> ClusterMeta:
     """Returns the cluster's register with its requirement raised to at least ``release``."""
-    if _minor_release(release) <= _minor_release(cluster.required_release):
+    if parse_release(release) <= parse_release(cluster.required_release):
         return cluster
-    if _minor_release(release) >= _minor_release(_FIRST_CHECKING_RELEASE):
+    if not is_older(release, _FIRST_CHECKING_RELEASE):
         cluster = replace(cluster, format=max(cluster.format, REQUIRED_RELEASE_FORMAT_VERSION))
     return replace(cluster, required_release=release)
 
@@ -48,8 +47,3 @@ def require(cluster: ClusterMeta, release: str) -> ClusterMeta:
 def withdraw_roles(node: NodeMeta) -> NodeMeta:
     """Returns the register of a node that may only forward calls."""
     return replace(node, roles=tuple(role for role in node.roles if role is NodeRole.INGRESS))
-
-
-def _minor_release(release: str) -> tuple[int, ...]:
-    match = re.match(r"(\d+)\.(\d+)", release)
-    return tuple(map(int, match.groups())) if match else ()

@@ -3,7 +3,6 @@
 Functions that take a store are blocking and idempotent. See "Pins" in DESIGN.md.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -12,6 +11,7 @@ import msgspec
 
 from perdure.core.errors import SnapshotDamaged, SnapshotNotFound
 from perdure.core.failpoint import failpoint
+from perdure.core.releases import parse_release
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.node.snapshots.formats.snapshot_files import read_manifest, read_set
 from perdure.node.snapshots.formats.snapshot_format import (
@@ -53,7 +53,8 @@ def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSe
     return [
         document
         for (release, version), document in newest.items()
-        if (release < _release(software) or version < apply_version) and not document.was_pinned
+        if (release < parse_release(software) or version < apply_version)
+        and not document.was_pinned
     ]
 
 
@@ -83,11 +84,7 @@ def _era(document: SnapshotSet) -> tuple[tuple[int, ...], int]:
     """Returns the release and the apply version that a snapshot set was taken with."""
     # Release 0.6.0 doesn't record the apply version, so assume the highest that it supports.
     versions = (member.snapshot.apply_version for member in document.members)
-    return _release(document.software), max(INCREMENTAL_SNAPSHOTS, *versions)
-
-
-def _release(software: str) -> tuple[int, ...]:
-    return tuple(int(number) for number in re.findall(r"\d+", software)[:3])
+    return parse_release(document.software), max(INCREMENTAL_SNAPSHOTS, *versions)
 
 
 # --- The store ------------------------------------------------------------------------------------
