@@ -15,6 +15,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed
 from perdure.core.hashing import service_bucket_partition_key
 from perdure.core.host_names import HOST_HEADER
+from perdure.core.releases import RELEASE_HEADER
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.pools.scopes import ScopeError, check_scope
 from perdure.engine.tables.invocations import (
@@ -53,6 +54,7 @@ _NOT_FORWARDED = frozenset(
         PRIORITY_HEADER,
         QUERY_HEADER,
         HOST_HEADER,
+        RELEASE_HEADER,
     }
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")

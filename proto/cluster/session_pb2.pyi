@@ -305,7 +305,7 @@ class StreamEnd(_message.Message):
     def __init__(self) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "version_min", "cluster", "fingerprint", "peer", "expected", "purpose", "has_secret", "nonce", "normalizes_secret")
+    __slots__ = ("version", "version_min", "cluster", "fingerprint", "peer", "expected", "purpose", "has_secret", "nonce", "normalizes_secret", "release")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VERSION_MIN_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
@@ -316,6 +316,7 @@ class Hello(_message.Message):
     HAS_SECRET_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     NORMALIZES_SECRET_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     version: int
     version_min: int
     cluster: str
@@ -326,7 +327,8 @@ class Hello(_message.Message):
     has_secret: bool
     nonce: bytes
     normalizes_secret: bool
-    def __init__(self, version: _Optional[int] = ..., version_min: _Optional[int] = ..., cluster: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., peer: _Optional[_Union[_membership_pb2.Peer, _Mapping]] = ..., expected: _Optional[int] = ..., purpose: _Optional[_Union[Purpose, str]] = ..., has_secret: _Optional[bool] = ..., nonce: _Optional[bytes] = ..., normalizes_secret: _Optional[bool] = ...) -> None: ...
+    release: str
+    def __init__(self, version: _Optional[int] = ..., version_min: _Optional[int] = ..., cluster: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., peer: _Optional[_Union[_membership_pb2.Peer, _Mapping]] = ..., expected: _Optional[int] = ..., purpose: _Optional[_Union[Purpose, str]] = ..., has_secret: _Optional[bool] = ..., nonce: _Optional[bytes] = ..., normalizes_secret: _Optional[bool] = ..., release: _Optional[str] = ...) -> None: ...
 
 class Welcome(_message.Message):
     __slots__ = ("version", "cluster", "fingerprint", "peer", "nonce", "proof")

@@ -17,16 +17,18 @@ from perdure.core.processes import hash_seed
 from perdure.core.processes.child_process import describe_exit, start_child
 from perdure.core.processes.hash_seed import HASH_SEED_MAX, HashSeed
 from perdure.core.processes.worker_process import WorkerFailed
-from perdure.sdk.serving.server_route import Refused, ServerRoute, is_from_ingress, refusal
+from perdure.sdk.serving.server_route import (
+    UPGRADE_SERVER,
+    Refused,
+    ServerRoute,
+    is_from_ingress,
+    refusal,
+)
 
 _PATH = "/perdure/connect/hash-seed"
 _DELAY_MIN_S, _DELAY_MAX_S = 0.05, 5.0
 _REPORTED_DELAY_S = 0.5  # shorter delays are normal while nodes are starting
 _OK, _NOT_FOUND = 200, 404
-_NO_SEED = (
-    "warning: the server is older than 0.7.0 and supplies no hash seed, so sets have a different "
-    "order in each worker. After upgrading the server, run `perdure reload`"
-)
 _IMPORT_PROGRAM = """
 import os, sys
 from perdure.core.processes.child_process import arm_lifeline
@@ -61,7 +63,7 @@ class SeedFetcher:
     async def environment(self) -> dict[str, str]:
         """Returns the environment variables that set a new worker's hash seed.
 
-        Each call fetches the seed again, because the server may have been upgraded or replaced.
+        Each call fetches the seed again, because the server may have been replaced.
         Concurrent calls share one request.
         """
         count = self._refresh_count
@@ -75,8 +77,7 @@ class SeedFetcher:
         backoff_s, reported = _DELAY_MIN_S, ""
         while True:
             try:
-                # In a cluster that is being upgraded, only some nodes supply the seed.
-                self._seed = await self._fetch() or self._seed
+                self._seed = await self._fetch()
                 break
             except (OSError, Refused) as error:
                 if self._seed is not None:
@@ -88,15 +89,12 @@ class SeedFetcher:
                 self.is_waiting.set()
             await asyncio.sleep(backoff_s * random.uniform(0.5, 1))
             backoff_s = min(2 * backoff_s, _DELAY_MAX_S)
-        if self._seed is None and self._refresh_count == 0:
-            print(_NO_SEED, file=sys.stderr, flush=True)
 
-    async def _fetch(self) -> HashSeed | None:
-        """Fetches the seed, or returns None if the server is too old to supply one."""
+    async def _fetch(self) -> HashSeed:
         response = await self._route.get(_PATH)
         # A proxy may also respond with 404 while the server is down.
         if response.status == _NOT_FOUND and is_from_ingress(response):
-            return None
+            raise Refused(f"the server is too old to supply a hash seed. {UPGRADE_SERVER}")
         if response.status != _OK:
             raise refusal(response)
         try:

@@ -11,6 +11,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+import perdure
+from perdure.core.releases import PREVIOUS_RELEASE, RELEASE_HEADER
 from perdure.core.secret import redact_refused
 from perdure.core.text_files import explain_unreadable, read_text
 from perdure.web.codec_interface import Headers
@@ -19,6 +21,8 @@ from perdure.web.upgrade import UNIX, Answer, send_alone, socket_path, upgrade_t
 PROTOCOL = b"perdure-handlers"
 SOCKET_HEADER = b"x-perdure-socket"
 """Advertises the server's Unix socket, where workers run by the same user need no API key."""
+UPGRADE_SERVER = f"Upgrade it to perdure {PREVIOUS_RELEASE} or later before its workers"
+_RELEASE = (RELEASE_HEADER.encode(), perdure.__version__.encode())
 _TIMEOUT_S = 10.0
 _BAD_REQUEST, _UNAUTHORIZED = 400, 401
 _PLAIN, _WEBSOCKET = "plain upgrade", "WebSocket"
@@ -69,7 +73,9 @@ class ServerRoute:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
                 url = self._current_url()
-                answer = await send_alone(url, method, target, [*headers, *credentials()], body)
+                answer = await send_alone(
+                    url, method, target, [*headers, _RELEASE, *credentials()], body
+                )
                 if not self._switch_to_socket(answer):
                     return answer
 
@@ -105,7 +111,7 @@ class ServerRoute:
         reasons = "; ".join(f"{kind}: {reason}" for kind, reason in failures.items())
         raise Refused(
             f"can't upgrade the connection to {self._address()} ({reasons}). Check that the server "
-            "is running and that proxies allow WebSocket, which servers support since 0.6.0"
+            "is running and that proxies allow WebSocket"
         )
 
     def _remember(self, kind: str) -> None:
@@ -122,7 +128,7 @@ class ServerRoute:
     async def _upgrade(self, kind: str, target: str) -> Answer:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                url, headers = self._current_url(), credentials()
+                url, headers = self._current_url(), [_RELEASE, *credentials()]
                 if kind == _WEBSOCKET:
                     answer = await upgrade_to_websocket(url, target, PROTOCOL, headers)
                 else:
