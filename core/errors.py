@@ -272,7 +272,7 @@ class IdentityConflict(PerdureError):
 
 class IncompatibleNode(PerdureError):
     code = "FAB0008"
-    title = "the nodes use incompatible protocol versions"
+    title = "the releases or protocols of two processes are incompatible"
 
 
 # --- Partition store ----------------------------------------------------------------------------

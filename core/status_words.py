@@ -30,5 +30,5 @@ SYNONYMS: dict[str, tuple[str, ...]] = {
 
 
 def resolve_synonyms(words: Iterable[str]) -> list[str]:
-    """Replaces aliases with the canonical status names, which older nodes also accept."""
+    """Replaces aliases with the canonical status names."""
     return [name for word in words for name in SYNONYMS.get(word, (word,))]

@@ -111,7 +111,7 @@ def describe(finding: Finding) -> str:
     """Formats a finding for the user. The text ends with the remedy."""
     advice = f"{finding.hint}\n{finding.remedy}".strip().splitlines()
     lines = [summarize(finding), *finding.text.split("\n"), *(f"  {line}" for line in advice)]
-    return "\n".join(map(escape, lines))  # an older worker escapes nothing
+    return "\n".join(map(escape, lines))
 
 
 def _describe_impact(finding: Finding) -> str:

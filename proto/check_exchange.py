@@ -22,7 +22,7 @@ class CheckRequest(msgspec.Struct, frozen=True):
     items: list[Item]
     # If set, the code on disk is checked instead of the worker's. It is loaded once for each value.
     trial: str = ""
-    # Sent instead of items. It has its own field so that workers of 0.8.0 ignore it.
+    # Sent instead of items.
     survey: Survey | None = None
 
 

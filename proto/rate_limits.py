@@ -1,7 +1,7 @@
 """The protocol extension that delays step retries while a pool is rate limited or on hold.
 
 The worker requests a permit before each retry, and an attempt has at most one pending request. The
-server advertises the extension with a ``POOLED`` frame, which older SDK releases ignore.
+server advertises the extension with a ``POOLED`` frame.
 """
 
 RATE_LIMITED = b"\x01"

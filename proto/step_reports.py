@@ -112,7 +112,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class TimedReport(StepReport, frozen=True):
-    """The report for a step that has a timeout. Older releases read it as a ``StepReport``."""
+    """The report for a step that has a timeout."""
 
     # Only reserves the position that ``node/invoker/protocol/wakeups.py`` uses.
     wake_index: int | None = None

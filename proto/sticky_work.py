@@ -7,8 +7,7 @@ import msgspec
 STICKY_PATH = "/sticky"
 """``GET`` returns the worker's ``StickyWork``, or 409 unless the worker is stopping for good.
 
-``POST`` a list of ``(invocation ID, Outlook)`` pairs to tell it what has become of them. Workers
-before 0.10.0 respond with 404.
+``POST`` a list of ``(invocation ID, Outlook)`` pairs to tell it what has become of them.
 """
 
 # A stopping worker doesn't stay for a longer wait. This is the default inactivity timeout, after

@@ -52,15 +52,10 @@ log.addFilter(_escape_record)
 
 
 @cache
-def warn_unsupported(subject: str, options: str, release: str = "0.6.0") -> None:
-    """Warns that the server is too old to support ``options``.
+def warn_unsupported(subject: str, options: str) -> None:
+    """Warns that the server doesn't support ``options``.
 
     ``subject`` names whatever uses the options, such as a handler. Each distinct warning is logged
     only once.
     """
-    log.warning(
-        "%s uses %s, which this server ignores. Use perdure %s or later on every node",
-        subject,
-        options,
-        release,
-    )
+    log.warning("%s uses %s, which this server ignores. Use perdure's server", subject, options)

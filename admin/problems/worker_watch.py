@@ -36,8 +36,7 @@ WORKER_STATUS_BYTES_MAX = 64 * KIB
 class StatusResponse(msgspec.Struct, frozen=True):
     """A worker's latest response to a status request.
 
-    ``status`` is None if the response was an error or couldn't be decoded. That is expected from
-    workers on release 0.5.0.
+    ``status`` is None if the response was an error or couldn't be decoded.
     """
 
     requested_at_ms: int

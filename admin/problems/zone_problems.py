@@ -41,10 +41,6 @@ _IMPACTS = {
 # The reason and the next step, for each state in which several zones don't use the zone quorum.
 _WITHOUT_ZONE_QUORUM = {
     ZoneQuorumState.DISABLED: ("an operator disabled it", f"turn it on: {_ENABLE}"),
-    ZoneQuorumState.AWAITS_UPGRADE: (
-        "some nodes haven't reported release 0.6.0 or later",
-        "upgrade or start all nodes",
-    ),
     ZoneQuorumState.AWAITS_NODES: (
         "too few nodes are up",
         "start the nodes that are down, and the zone quorum will turn on automatically. To turn it "

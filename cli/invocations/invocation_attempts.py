@@ -10,7 +10,7 @@ from perdure.cli.invocations.invocation_timeline import time_ms
 from perdure.cli.options import CliContext
 from perdure.cli.output import emit_table, plain
 from perdure.core.durations import format_duration
-from perdure.core.errors import NotFound, NotImplementedHere
+from perdure.core.errors import NotFound
 
 ATTEMPT_FIELDS = ("attempt_histories", "current_failure")
 """The fields that ``fetch_attempts`` can return."""
@@ -22,7 +22,7 @@ def fetch_attempts(context: CliContext, path: str) -> Document:
     """Fetches the retry history of each failed step of the invocation at API path ``path``.
 
     For the step that is currently failing, the result also has stack traces and log lines. It is
-    empty if the invocation has expired or the node is too old to keep such histories.
+    empty if the invocation has expired.
     """
     try:
         times = context.client.get(f"{path}/times")
@@ -30,8 +30,8 @@ def fetch_attempts(context: CliContext, path: str) -> Document:
         if (completion := times.get("failing_completion_id")) is not None:
             attempts["current_failure"] = context.client.get(f"{path}/attempts/{completion}")
         return attempts
-    except AdminApiError as error:  # the node is older, or the invocation has just expired
-        if error.code not in (NotFound.code, NotImplementedHere.code):
+    except AdminApiError as error:  # the invocation has just expired
+        if error.code != NotFound.code:
             raise
         return {}
 

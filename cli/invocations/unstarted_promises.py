@@ -8,8 +8,6 @@ from perdure.cli.options import CliContext, confirm
 from perdure.cli.output import print_message
 
 _FORBIDDEN = 403
-_UNKNOWN_ROUTE = (404, 405)
-_NOT_UPGRADED = 501
 
 
 def purge_promises(context: CliContext, query: dict[str, str], yes: bool, dry_run: bool) -> None:
@@ -20,10 +18,9 @@ def purge_promises(context: CliContext, query: dict[str, str], yes: bool, dry_ru
     try:
         preview = context.client.request("DELETE", path, query={"dry_run": "true"}).document
     except AdminApiError as error:  # The key's invocations can still be purged.
-        if error.status in (_FORBIDDEN, _NOT_UPGRADED):
-            print_message(f"Promises were not purged: {error.message}")
-        elif error.status not in _UNKNOWN_ROUTE:
+        if error.status != _FORBIDDEN:
             raise
+        print_message(f"Promises were not purged: {error.message}")
         return
     if names := ", ".join(cast(list[str], preview["promises"])):
         what = f"the promises of the unstarted workflow {query['service']}/{query['key']} ({names})"

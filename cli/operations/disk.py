@@ -4,8 +4,7 @@ import threading
 
 import click
 
-from perdure.cli.admin_client import AdminClient, Document, rows_of
-from perdure.cli.errors import AdminApiError
+from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_table, print_message
 from perdure.core.limits import MIB
@@ -52,14 +51,6 @@ def compact(context: CliContext) -> None:
         raise click.exceptions.Exit(1)
 
 
-def read_disk(client: AdminClient) -> Document | None:
-    """Fetches a node's disk usage, or returns None if the node doesn't report it."""
-    try:
-        return client.get(_PATH)
-    except AdminApiError:  # releases up to 0.5.0 lack the route
-        return None
-
-
 def summarize(document: Document) -> str:
     """Formats a node's disk usage as one line, such as ``900.0 MiB free, 64.0 MiB reserved``."""
     free, reserve = _mib(document["free_bytes"]), _mib(document["reserve_bytes"])
@@ -86,7 +77,7 @@ def _show(document: Document) -> None:
 
 
 def _compaction(row: Document) -> str:
-    is_migrating = row.get("is_migrating")  # 0.6.0 nodes omit this field
+    is_migrating = row.get("is_migrating")
     if "copied_bytes" in row:
         verb = "migrated" if is_migrating else "copied"
         return f"{verb} {_mib(row['copied_bytes'])} of {_mib(row['live_bytes'])}"

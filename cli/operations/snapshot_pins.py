@@ -6,9 +6,7 @@ import click
 
 from perdure.admin.api.cluster.snapshot_json import set_json
 from perdure.admin.api.http.json_types import to_document
-from perdure.admin.api.http.routes import NO_ROUTE
 from perdure.cli.admin_client import Document
-from perdure.cli.errors import AdminApiError
 from perdure.cli.operations.snapshot_destination import open_destination
 from perdure.cli.options import CliContext, admin_options
 from perdure.cli.output import print_message
@@ -82,12 +80,4 @@ def _unpin_at(destination: str, name: str, *, dry_run: bool) -> Document:
 def _request(context: CliContext, method: str, name: str, *, dry_run: bool) -> Document:
     path = f"/perdure/snapshots/{quote(name, safe='')}/pin"
     query = {"dry_run": "true"} if dry_run else None
-    try:
-        return context.client.request(method, path, query=query, timeout_s=_TIMEOUT_S).document
-    except AdminApiError as error:
-        if NO_ROUTE in error.message:
-            raise click.ClickException(
-                "this node doesn't support pins: use a node running perdure 0.7 or later, or "
-                "unpin with --destination"
-            ) from error
-        raise
+    return context.client.request(method, path, query=query, timeout_s=_TIMEOUT_S).document

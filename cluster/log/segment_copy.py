@@ -1,8 +1,7 @@
 """Copies a closed segment to other replicas, so that a disk can be retired.
 
-Copying uses the same RPCs as recovery and consistency checks, so it also works with replicas that
-run earlier releases. Each target receives only the records that it lacks, so an interrupted copy is
-cheap to retry.
+Copying uses the same RPCs as recovery and consistency checks. Each target receives only the records
+that it lacks, so an interrupted copy is cheap to retry.
 """
 
 from collections.abc import Sequence

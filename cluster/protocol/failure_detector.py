@@ -314,6 +314,10 @@ class FailureDetector:
         """Returns a node's latest status report, or an empty report if none has arrived."""
         return self._find(node).report
 
+    def has_reported(self, node: NodeId) -> bool:
+        """Returns whether a report of the node has arrived since this process started."""
+        return self.report_of(node) != Report()
+
     def set_report(self, report: Report) -> None:
         """Sets the status report to attach to this node's future heartbeats."""
         self._own.set_report(report)

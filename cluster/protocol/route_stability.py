@@ -29,7 +29,7 @@ class _Route(msgspec.Struct):
 
     received_count: int = 0
     heard_at: int = 0
-    # 0 until the first echo. Releases before 0.8.0 send none, so their routes are never late.
+    # 0 until the first echo.
     echoed_count: int = 0
     # The late ticks of the current outage, and those of recent earlier ones.
     late_ticks: int = 0

@@ -38,9 +38,6 @@ from perdure.cluster.protocol.segment_chain import open_segment
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.errors import MembershipRefused
 
-# Heartbeats identify a release by its apply version. Release 0.6.0 introduced the zone quorum.
-_APPLY_VERSION_MIN = 6
-
 
 class ZoneQuorumState(StrEnum):
     """Whether records are committed in two zones, and if not, why."""
@@ -49,7 +46,6 @@ class ZoneQuorumState(StrEnum):
     DISABLED = "disabled"  # by an operator
     SINGLE_COPY = "single_copy"  # a replication of 1 is exempt
     SINGLE_ZONE = "single_zone"
-    AWAITS_UPGRADE = "awaits_upgrade"
     AWAITS_OPT_IN = "awaits_opt_in"  # the loss of one node would stop writes
     AWAITS_NODES = "awaits_nodes"  # it turns on when more nodes are up
     READY = "ready"  # the controller is about to turn it on
@@ -77,9 +73,9 @@ def zone_quorum_state(
         return ZoneQuorumState.SINGLE_ZONE
     if cluster.replication == 1:
         return ZoneQuorumState.SINGLE_COPY
-    if _older_nodes(nodes, detector):
-        return ZoneQuorumState.AWAITS_UPGRADE
-    if _survives_one_failure(cluster, _staying(nodes, detector.alive())):
+    members = (node for node, value in nodes.items() if not value.is_removed)
+    have_all_started = all(map(detector.has_reported, members))
+    if have_all_started and _survives_one_failure(cluster, _staying(nodes, detector.alive())):
         return ZoneQuorumState.READY
     if _survives_one_failure(cluster, _staying(nodes, nodes)):
         return ZoneQuorumState.AWAITS_NODES
@@ -112,17 +108,13 @@ def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> Clu
     """Turns the zone quorum on, even if a single node failure would then stop writes.
 
     Raises:
-        MembershipRefused: The cluster would be unable to commit, or some nodes run older releases.
+        MembershipRefused: The cluster would be unable to commit.
     """
     if cluster.zone_quorum is ZoneQuorum.ON:
         return cluster
     if cluster.replication == 1:
         raise MembershipRefused(
             "the cluster stores one copy of each record, so a record can't be in two zones"
-        )
-    if older := _older_nodes(nodes, detector):
-        raise MembershipRefused(
-            f"the zone quorum needs release 0.6.0 on all nodes: upgrade or start {', '.join(older)}"
         )
     if _choose(cluster, _staying(nodes, detector.alive())) is None:
         raise MembershipRefused(
@@ -245,14 +237,6 @@ def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
 def _turn_on(cluster: ClusterMeta) -> ClusterMeta:
     version = max(cluster.format, ZONE_QUORUM_FORMAT_VERSION)
     return replace(cluster, format=version, zone_quorum=ZoneQuorum.ON, continued_in="")
-
-
-def _older_nodes(nodes: Nodes, detector: FailureDetector) -> list[str]:
-    return [
-        value.name
-        for node, value in sorted(nodes.items())
-        if not value.is_removed and detector.report_of(node).apply_version < _APPLY_VERSION_MIN
-    ]
 
 
 def _is_staying(value: NodeMeta) -> bool:

@@ -52,18 +52,17 @@ async def _compare(probe: Session, relayed: Session, stable_s: int) -> ReturnRea
     is_silent, missed = False, 0
     for _ in range(stable_s * 1000 // FABRIC_RELAY_CHECK_MS):
         probe_frames, relayed_frames = probe.frames_received, relayed.frames_received
-        if relayed.neighbours:  # Releases before 0.8.0 can't be checked.
-            # Checks don't wait for each other, so a slow relay still responds in every interval.
-            relayed.send(CheckLink())
-            if is_silent:
-                probe.send(CheckLink())
+        # Checks don't wait for each other, so a slow relay still responds in every interval.
+        relayed.send(CheckLink())
+        if is_silent:
+            probe.send(CheckLink())
         await asyncio.sleep(FABRIC_RELAY_CHECK_MS / 1000)
         if not probe.is_responsive:
             return None
         if relayed.frames_received > relayed_frames:
             is_silent, missed = False, 0
         elif not is_silent:
-            is_silent = bool(relayed.neighbours)
+            is_silent = True
         elif probe.frames_received > probe_frames:
             missed += 1
             if missed == FABRIC_RELAY_MISSED_CHECKS:

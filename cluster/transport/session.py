@@ -234,8 +234,7 @@ class Handlers:
 class Session:
     """Exchanges messages with an authenticated peer until ``run`` returns.
 
-    Large frames are compressed only if both ends have a ``compressor``, so earlier releases never
-    receive compressed frames.
+    Large frames are compressed only if both ends have a ``compressor``.
     """
 
     def __init__(

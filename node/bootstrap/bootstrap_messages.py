@@ -50,7 +50,7 @@ class CurrentQuorum(Message, frozen=True, tag=0x0323):
     quorums: Quorums
     # True if the node has confirmed this against the registers since it started.
     is_certain: bool
-    # The current quorum's members, ordered by member number. Empty before 0.7.0.
+    # The current quorum's members, ordered by member number.
     voters: tuple[str, ...] = ()
 
     def ordered_quorum(self) -> Quorum | None:

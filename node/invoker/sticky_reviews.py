@@ -47,7 +47,7 @@ class StickyReviews:
                     review(worker, work, lambda outlooks: send("POST", encode(outlooks)))
                 await asyncio.sleep(REVIEW_INTERVAL_MS / 1000)
         except msgspec.DecodeError:
-            return  # the worker then behaves as it does with an older node
+            return  # the worker then stops without waiting for a review
         finally:
             if self._polls.get(worker) is token:
                 del self._polls[worker]

@@ -29,7 +29,6 @@ from perdure.core.limits import VERIFY_POLL_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import COMPARES_TABLES
 from perdure.engine.commands.commands import CompareTables
 from perdure.engine.tables.meta import META_KEY
 from perdure.node.partition.gateway import LocalPartition, propose_and_wait
@@ -231,11 +230,8 @@ async def compare_now(
     Raises:
         PartitionUnavailable: The tables can't be compared now. The message gives the reason.
     """
-    if plane.common_apply_version() < COMPARES_TABLES:
-        raise PartitionUnavailable(
-            "tables can only be compared when all nodes are up and running this release or a "
-            "later one"
-        )
+    if not all(map(plane.detector.has_reported, plane.membership.members())):
+        raise PartitionUnavailable("tables can only be compared when all nodes are up")
     meta = plane.membership.partitions[partition]
     reports = live_replicas(plane.detector, partition, meta).values()
     before = max((report.digest_lsn for report in reports), default=0)

@@ -197,7 +197,7 @@ def shorten_failure_retention(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset
     """Returns a ruleset in which no hook archives its failed calls for longer than it now should.
 
     The period is never lengthened, so nodes with different settings can't keep undoing each other's
-    changes, and no older node receives a field that it would drop.
+    changes.
     """
     changed = dict(ruleset.hooks)
     for name, hook in ruleset.hooks.items():

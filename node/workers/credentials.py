@@ -56,7 +56,7 @@ class WorkerCredentials:
             check_connect(caller, self._services)
 
     def _check_name(self) -> None:
-        """Checks a worker for which a proxy, or a node before release 0.8.0, gave only a name."""
+        """Checks a worker for which a proxy gave only a name."""
         kind, _, name = self._name.partition("/")
         if kind != "key" or not self._gate.has_key(name):
             raise CredentialsRefused(

@@ -27,7 +27,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
         kwargs: The handler's keyword arguments for the next run.
 
     Raises:
-        RuntimeError: A node is older than perdure 0.6.0. The attempt is retried.
+        RuntimeError: The server is Restate's. The attempt is retried.
     """
     attempt = current()
     handler = attempt.handler
@@ -36,8 +36,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
     content = handler.signature.encode(args, kwargs)
     if not attempt.start.capabilities.knows_runs and attempt.runs_steps:
         raise RuntimeError(
-            f"{find_user_code()} calls continue_as_new, which needs perdure 0.6.0 or later on "
-            "every node of the server: upgrade the nodes"
+            f"{find_user_code()} calls continue_as_new, which needs perdure's server"
         )
     raise ContinueAsNew(content and attempt.payloads.encode(content), declared_by(handler))
 

@@ -1,6 +1,6 @@
-"""Support for options that need a perdure 0.6.0 server, such as labels and deadlines.
+"""Support for options that need perdure's server, such as labels and deadlines.
 
-Per-call options are sent as headers. An older server would silently ignore the options, so this
+Per-call options are sent as headers. Restate's server would silently ignore the options, so this
 module also provides warnings for that case.
 """
 
@@ -63,16 +63,16 @@ def check_unique_header(headers: Mapping[str, str]) -> None:
 def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str]) -> None:
     """Warns that the server will ignore any call options in ``headers``.
 
-    Call this only if the server is too old to support them.
+    Call this only if the server doesn't support them.
     """
     if names := [name for header, name in OPTION_HEADERS.items() if header in headers]:
         warn_unsupported(f"a call of {handler!r}", ", ".join(names))
 
 
 def warn_of_declared_options(handler: "Handler[..., Any]", *, has_codec: bool) -> None:
-    """Warns about handler options that a server older than 0.6.0 will ignore.
+    """Warns about handler options that Restate's server will ignore.
 
-    The caller must already have checked that the server is too old.
+    The caller must already have checked that the server doesn't support them.
     """
     options = handler.options
     retry = options.retry or handler.service.service_options.retry

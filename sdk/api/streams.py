@@ -72,7 +72,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
         name: The name of an additional stream. Defaults to the main stream.
 
     Raises:
-        OutsideHandler: No invocation is running, or the server is older than perdure 0.3.
+        OutsideHandler: No invocation is running, or the server doesn't support streams.
         OutsideStep: You called this function from a handler rather than from a step.
         ValueError: You passed ``ctx``, and another step in this attempt has used the same
             ``piece``.

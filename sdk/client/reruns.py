@@ -6,12 +6,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from perdure.sdk.errors import TerminalError
 from perdure.sdk.mistakes import log_warning
 from perdure.web.buffered_response import WholeResponse
 
 # How a node, or the leader to which it forwards a request, reports a route that it lacks.
-_NO_ROUTE = (404, 501)
 
 
 class _Admin(Protocol):
@@ -49,22 +47,13 @@ async def request_rerun(
         query += "&interrupt=true"
     if force:
         query += "&force=true"
-    previewed = await _preview(admin, f"{path}/preview?{query}")
+    preview = await admin.fetch("GET", f"{path}/preview?{query}", b"", {}, may_repeat=True)
+    previewed = msgspec.json.decode(preview.body, type=_Preview).warnings
     _log_risks(id, previewed)
     response = await admin.fetch("PATCH", f"{path}?{query}", b"", {}, may_repeat=may_repeat)
     restarted = msgspec.json.decode(response.body, type=_Restarted)
     _log_risks(id, [each for each in restarted.warnings if each not in previewed])
     return restarted.new_invocation_id
-
-
-async def _preview(admin: _Admin, target: str) -> list[_Risk]:
-    try:
-        response = await admin.fetch("GET", target, b"", {}, may_repeat=True)
-    except TerminalError as error:
-        if error.code not in _NO_ROUTE:
-            raise
-        return []  # If the invocation is missing instead, the rerun reports that.
-    return msgspec.json.decode(response.body, type=_Preview).warnings
 
 
 def _log_risks(id: str, risks: list[_Risk]) -> None:

@@ -125,7 +125,7 @@ async def _delete(database: Database, ids: list[str]) -> int:
 
 
 async def _identify_server(admin: Client | SyncClient) -> str:
-    """Returns the server's installation, which is empty before release 0.8.0.
+    """Returns the server's installation.
 
     Raises:
         AccessRefused: The token is limited to certain services, handlers or keys. Invocations

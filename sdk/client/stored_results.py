@@ -5,8 +5,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from perdure.sdk.client.inspection import NO_ROUTE
-from perdure.sdk.errors import Failure, TerminalError
+from perdure.sdk.errors import Failure
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -30,17 +29,12 @@ async def fetch_stored_result(
 ) -> bytes | None:
     """Returns an invocation's encoded value, or raises its error.
 
-    Returns None if only the ingress can supply the result: the invocation is running again, the
-    client lacks the ``read`` permission, or the server is older than 0.13.0.
+    Returns None if only the ingress can supply the result: the invocation is running again, or
+    the client lacks the ``read`` permission.
     """
     query = urlencode({"created_at": created_at.isoformat(timespec="milliseconds")})
     path = f"/perdure/invocations/{quote(invocation, safe='')}/result?{query}"
-    try:
-        response = await client._admin().fetch("GET", path, b"", {}, limit_s=limit_s)
-    except TerminalError as error:
-        if NO_ROUTE in error.message:
-            return None
-        raise
+    response = await client._admin().fetch("GET", path, b"", {}, limit_s=limit_s)
     result = msgspec.json.decode(response.body, type=_StoredResult)
     if (failure := result.failure) is not None:
         raise client.payloads.decode_error(Failure(failure.code, failure.message, failure.metadata))

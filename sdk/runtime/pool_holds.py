@@ -13,7 +13,7 @@ def hold_pool(journal: Journal, error: BaseException) -> bool:
     """Asks the server to put a pool on hold if ``error`` is a ``RetryLater(hold=...)``.
 
     Returns True if a request was added to the journal's output. Logs a warning if the handler
-    doesn't belong to the pool, or if the server is too old to support holds.
+    doesn't belong to the pool, or if the server doesn't support holds.
     """
     primary, start = find_fault(error), journal.start
     if not isinstance(primary, RetryLater) or not primary.hold or start is None or journal.is_ended:
@@ -29,7 +29,7 @@ def hold_pool(journal: Journal, error: BaseException) -> bool:
     log_warning(
         "unknown-hold",
         "%s can't put the pool %s on hold. Either the pool isn't in its handler's `pools`, or a "
-        "server is older than perdure 0.6.0",
+        "server isn't perdure's",
         start.name,
         primary.hold,
     )

@@ -21,7 +21,7 @@ from perdure.web.exchange import Exchange
 
 # The oldest entries are dropped. Most belong to invocations that have ended in another process.
 REMEMBERED_MAX = 10_000
-# How long a stopping worker waits to hear from a node. Releases before 0.10.0 never ask.
+# How long a stopping worker waits to hear from a node.
 FIRST_CONTACT_MS = 3_000
 _IDLE_CHECK_S = 1.0
 _LOGGED_MAX = 20
@@ -171,7 +171,7 @@ class StickyInvocations:
 
 def is_sticky(attempt: OpenAttempt) -> bool:
     """Returns whether an attempt's invocation is bound to this host."""
-    # A handler's first attempt starts before it is bound, and older nodes don't send the flag.
+    # A handler's first attempt starts before it is bound.
     start = attempt.handler_attempt.journal.start
     return attempt.handler.options.sticky or (start is not None and start.is_sticky)
 

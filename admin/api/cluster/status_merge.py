@@ -29,10 +29,7 @@ class _NodeSilence(msgspec.Struct):
 
 
 class NodeReport(msgspec.Struct):
-    """The subset of another node's `Cluster` response that is needed for merging.
-
-    Releases before 0.7.0 send only their problems.
-    """
+    """The subset of another node's `Cluster` response that is needed for merging."""
 
     problems: list[json.Problem]
     nodes: list[_NodeSilence] = []

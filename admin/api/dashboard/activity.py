@@ -1,7 +1,7 @@
 """Endpoints that count unresolved failures by error, and a service's invocations by handler.
 
 Both count the rows of an invocation list. The counts therefore agree with the lists that they link
-to, respect the caller's restrictions, and include nodes that run an older release.
+to and respect the caller's restrictions.
 """
 
 from collections import Counter

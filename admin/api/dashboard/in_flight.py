@@ -81,7 +81,7 @@ async def _record_point(context: Context) -> None:
     which this node fills in any samples that it missed.
 
     Raises:
-        PerdureError: A partition has no leader, or its leader runs an older release.
+        PerdureError: A partition has no leader.
     """
 
     async def count_local(partition: int) -> InFlightHistory:

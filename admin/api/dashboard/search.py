@@ -59,7 +59,7 @@ _FOUND_AT = "/perdure/find"
 # Results are interleaved by kind, in groups of this size.
 _TOGETHER = 3
 QUERY = parameters.text("q", "The term to search for.")
-# A node of an older release can't decode a label among another node's results, and doesn't ask.
+# Always set. Release 0.13.0 still reads it.
 WITH_LABELS = parameters.flag("labels", "Used between nodes, to request a partition's labels too.")
 ROUTES = Routes("reading")
 
@@ -111,8 +111,7 @@ async def find(context: Context, request: Request) -> Hits:
     partition, caller = request.get(ONE_PARTITION), request.caller
     if partition is not None:
         hits = _find_in_partition(context, partition, text, caller)
-        if request.get(WITH_LABELS):
-            hits += _labels(context, partition, text, caller)
+        hits += _labels(context, partition, text, caller)
         return Hits(hits=hits, is_complete=True)
     if not text:
         return Hits(hits=[], is_complete=True)

@@ -9,7 +9,7 @@ from functools import partial
 from perdure.admin.api.deployments.usage import DEPLOYMENTS_AT, DeploymentUsage, count_uses
 from perdure.admin.api.http.context import Context
 from perdure.admin.api.http.scatter import query_partitions
-from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.errors import PerdureError
 from perdure.core.ids import PartitionId
 from perdure.core.structured_logging import logger
 from perdure.node.registry.model import Registry
@@ -67,9 +67,4 @@ async def _deployments_in_use(context: Context) -> set[str]:
         context, DEPLOYMENTS_AT, DeploymentUsage, {}, read_local=count_local, wait_for_leader=True
     )
     parts.raise_if_missing()
-    for partition, uses in parts.results.items():
-        if not uses.is_complete:
-            raise PartitionUnavailable(
-                f"the leader of partition {partition} is running an older release"
-            )
     return {use.id for uses in parts.results.values() for use in uses.deployments}

@@ -48,8 +48,7 @@ class ListedWorker(msgspec.Struct, kw_only=True):
       five seconds.
     - `is_responsive` is true if the worker responded within two seconds of this request.
     - `is_in_server` is true if the handlers run in the server's own process, as with `perdure dev`.
-    - `running_steps` and `waiting_steps` are omitted if the worker didn't respond, or if it runs
-      release 0.5.0.
+    - `running_steps` and `waiting_steps` are omitted if the worker didn't respond.
     - `concurrency` is omitted if the worker is limited only by its number of threads.
     - `services` and `oldest_step` require permission to see all services.
     """

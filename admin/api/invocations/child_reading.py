@@ -199,9 +199,7 @@ class ChildReader:
         request = ForwardRequest(partition, "GET", target)
         try:
             return msgspec.convert(await self._context.forwarder.query_leader(request), Children)
-        # Don't mark the partition unavailable: a 0.6.0 leader lacks this route, but can still look
-        # up IDs.
-        except PerdureError:
+        except PerdureError:  # A lookup by ID decides whether the partition is unavailable.
             return None
 
     def _partition_of(self, id: InvocationId) -> PartitionId:

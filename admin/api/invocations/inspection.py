@@ -259,8 +259,8 @@ async def _send(
     if not isinstance(response, DiscoveryResponse):
         reason = response.message if isinstance(response, StreamFailure) else response.reason
         return explain_silence(peer, f"didn't return a report ({reason})")
-    if response.status in (401, 404):  # an older endpoint may check the signature first
-        message = "The worker doesn't support inspection, which requires perdure 0.7 or later."
+    if response.status in (401, 404):  # an old SDK at an address may check the signature first
+        message = "The worker's release of perdure doesn't support inspection."
         return NoReport("unsupported", message, f"Upgrade it. {suggest_debugger(invocation)}")
     try:
         reply = msgspec.msgpack.decode(response.body, type=WorkerReply)

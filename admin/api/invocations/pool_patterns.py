@@ -2,7 +2,7 @@
 
 A call's pool contains a hash in place of any long or unusual value, such as a tenant's email
 address. Hashing patterns in the same way lets operators use the value or the hash, and needs no
-support from the engine, so that nodes with earlier releases enforce these rules too.
+support from the engine.
 """
 
 import re

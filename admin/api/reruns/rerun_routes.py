@@ -69,7 +69,7 @@ _add_route = partial(
     permission=Permission.ACT,
     routing=by_invocation,
     query=(FROM, FROM_STEP, FROM_ENTRY, DEPLOYMENT, INTERRUPT, FORCE),
-    errors=(400, 404, 409, 410, 422, 425, 501, 503),
+    errors=(400, 404, 409, 410, 422, 425, 503),
 )
 
 
@@ -81,7 +81,6 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
     return Restarted(format_invocation_id(new_id), prepared.warnings)
 
 
-# This is a route rather than an option, which an older node would ignore and start the rerun.
 @_add_route("GET", "/invocations/{id}/restart-as-new/preview")
 async def preview_restart(context: Context, request: Request) -> RerunPreview:
     """Check a rerun without starting it, and return its warnings or the error that refuses it."""

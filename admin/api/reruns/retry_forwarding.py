@@ -1,8 +1,4 @@
-"""Sends the parts of a bulk retry to the leaders of their partitions.
-
-Releases before 0.8.0 lack the routes that this is used for, so they reject these requests instead
-of ignoring an option such as ``dry_run``.
-"""
+"""Sends the parts of a bulk retry to the leaders of their partitions."""
 
 from collections.abc import Iterable
 from typing import TypeVar

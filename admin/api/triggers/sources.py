@@ -64,7 +64,6 @@ class SourceProgress(msgspec.Struct, kw_only=True):
         if other.lag is not UNSET:
             self.lag = other.lag + (0 if self.lag is UNSET else self.lag)
         self.waiting = [*self.waiting, *other.waiting][:_WAITING_SHOWN]
-        # A node of an earlier release reports the partition without a time.
         is_older = other.parked_at and (not self.parked_at or other.parked_at < self.parked_at)
         if is_older or self.parked_part is UNSET:
             self.parked_part, self.parked_at = other.parked_part, other.parked_at

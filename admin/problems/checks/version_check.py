@@ -29,7 +29,6 @@ _BATCH_COUNT, _BATCH_BYTES = 16, MIB
 _TRANSFER_S = 0.0003
 # A handler is skipped after this many of its replays have hung or crashed.
 _ABORTS_MAX = 3
-_NO_SURVEYS = "the worker is older than 0.9.0, so it can't detect renamed fields or broken callers"
 
 
 class VersionCheck:
@@ -129,9 +128,6 @@ class VersionCheck:
             self._pace.charge(reply.cpu_s + _TRANSFER_S)
             if reply.survey_findings is not None:
                 return reply.survey_findings
-            if not reply.is_importing:
-                self._reason = _NO_SURVEYS
-                return []
 
     async def _check_new_places(self, sample: Sample, page: Page) -> None:
         with self._pace.measure():

@@ -17,7 +17,6 @@ from perdure.proto.inspection_exchange import INSPECT_PATH
 # The requests of other nodes may be ahead in the worker's queue.
 _RESPONSE_MS = 6 * CHECK_REPLAY_MS
 _RETRY_MS_INITIAL, _RETRY_MS_MAX = 100, 30_000
-_OLD_WORKER = CheckReply(refusal="the worker is older than 0.8.0", is_off=True)
 
 
 class CheckRefused(Exception):
@@ -74,7 +73,9 @@ class WorkerLink:
         if response.status == 200:
             with suppress(msgspec.DecodeError):
                 return msgspec.msgpack.decode(response.body, type=CheckReply)
-        return _OLD_WORKER
+        return CheckReply(
+            refusal=f"the worker sent an invalid response ({response.status})", is_off=True
+        )
 
     def _choose(self) -> str:
         """Prefers the lowest ID, so that all nodes tend to share one worker's process."""

@@ -217,12 +217,12 @@ def _read_export(file: Path, content: bytes) -> Subject:
         ) from None
     _check_retained(description, row)
     advice = (
-        "export it again with “Include inputs and results” from a server with perdure 0.7 or "
-        f"later, or fetch it with `perdure debug {shlex.quote(description.id)} PROGRAM`"
+        "export it again with “Include inputs and results”, "
+        f"or fetch it with `perdure debug {shlex.quote(description.id)} PROGRAM`"
     )
     if export.replay is None:
         raise CannotDebug(
-            f"{file} can't be replayed: it was exported without values, or before perdure 0.7",
+            f"{file} can't be replayed: it was exported without its inputs and results",
             advice,
         )
     if export.replay.error:

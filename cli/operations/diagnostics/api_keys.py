@@ -25,7 +25,7 @@ def check_api_keys(client: AdminClient, clock: Clock) -> Iterator[Finding]:
     try:
         keys = cast("list[dict[str, Any]]", client.get("/perdure/keys")["keys"])
     except AdminApiError:
-        return  # the node runs an older release, or the caller lacks permission
+        return  # the caller lacks permission
     for key in keys:
         name, made_at = key["name"], key["secrets"][0]["made_at"]
         used_at = last_use(key) or made_at

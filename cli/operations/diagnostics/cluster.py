@@ -12,7 +12,7 @@ import msgspec
 from perdure.cli.admin_client import AdminClient
 from perdure.cli.errors import AdminApiError
 from perdure.cli.operations.diagnostics.findings import Finding, Level, ok
-from perdure.cli.operations.disk import read_disk, summarize
+from perdure.cli.operations.disk import summarize
 from perdure.core.clock import Clock
 from perdure.proto.check_exchange import CheckReport, describe_coverage
 
@@ -68,7 +68,7 @@ def check_program_versions(client: AdminClient) -> Iterator[Finding]:
     """
     try:
         workers = _rows(client.get("/perdure/workers"), "workers")
-    except AdminApiError:  # an older release
+    except AdminApiError:  # the key may lack the permission
         return
     programs: dict[str, dict[str, set[str]]] = {}
     for row in workers:
@@ -90,8 +90,7 @@ def check_program_versions(client: AdminClient) -> Iterator[Finding]:
 
 def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
     """Reports the node's free disk space, and warns if only the disk reserve is left."""
-    if (disk := read_disk(client)) is None:
-        return
+    disk = client.get("/perdure/disk")
     if disk["is_full"]:
         advice = "purge completed invocations or free up disk space; see docs/errors/LOG0003.md"
         yield Finding(Level.WARNING, "disk reserve", summarize(disk), url, advice)
@@ -103,7 +102,7 @@ def check_coverage(client: AdminClient) -> Iterator[Finding]:
     """Reports the background checks' coverage. Their findings are among the cluster's problems."""
     try:
         reports = msgspec.convert(client.get("/perdure/checks")["checks"], list[CheckReport])
-    except AdminApiError:  # an older release, or a key that is limited to some services
+    except AdminApiError:  # a key that is limited to some services
         return
     for report in reports:
         what, where = describe_coverage(report), f"version {report.version} of {report.program}"

@@ -169,12 +169,7 @@ class WaitingSteps:
             return
         if self._blocked_at is not None and (row := self._read_row()) is not None:
             self._journal_length = row.progress.journal_length
-            is_recalled = await self._workers.recall_steps(self._worker, id)
-            if is_recalled:
-                return
-            if is_recalled is None:
-                self._release_target()
-                self._slots = None  # the worker is too old, so its steps only count as waiting
+            if await self._workers.recall_steps(self._worker, id):
                 return
         self._release_target()
         self._blocked_s = 0.0

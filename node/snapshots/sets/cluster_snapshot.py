@@ -71,8 +71,6 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
     leader_of: Callable[[PartitionId], NodeId | None]
     entropy: Entropy
     partition_count: int
-    # Returns whether all nodes support continuous backup.
-    is_upgraded: Callable[[], bool] = lambda: False
 
 
 class _Attempt(msgspec.Struct):
@@ -100,10 +98,6 @@ class ClusterSnapshots:
         self._ports = ports
         self._failures = Counter[NodeId]()
         self._replies = DeferredResponses()
-
-    @property
-    def is_upgraded(self) -> bool:
-        return self._ports.is_upgraded()
 
     @property
     def is_responsible(self) -> bool:
@@ -150,7 +144,7 @@ class ClusterSnapshots:
         plane, transport = self._ports.plane, self._ports.transport
         seen = view(plane.membership, plane.detector)
         node = controller(seen) if seen is not None else None
-        if node is None or node == transport.me.node or not self.is_upgraded:
+        if node is None or node == transport.me.node:
             return None
         try:
             return (await transport.request(node, CreateSet(), SNAPSHOT_STORE_MS / 1000)).name

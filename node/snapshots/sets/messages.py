@@ -23,7 +23,7 @@ class CutStep(Request[CutDone], frozen=True, tag=0x040E):
     token: int
     step: str
     partitions: tuple[int, ...]
-    # The limit of the snapshot's pause. Release 0.10.0 neither sends nor reads this.
+    # The limit of the snapshot's pause.
     pause_ms: int = 0
 
 
@@ -70,7 +70,7 @@ class Mark(Request[AppliedLsns], frozen=True, tag=0x04F4):
 
     token: int
     partitions: tuple[int, ...]
-    # When to resume without an ``Unmark``. Release 0.10.0 neither sends nor reads this.
+    # When to resume without an ``Unmark``.
     pause_ms: int = 0
 
 

@@ -1,7 +1,6 @@
 """The transactional outbox for sends, signals and cancellations.
 
-Messages share the table with tasks, but have their own handler and subscription, so that a 0.6.0
-worker never receives a row that it can't read.
+Messages share the table with tasks, but have their own handler and subscription.
 """
 
 import msgspec

@@ -238,7 +238,7 @@ async def read_work(context: Context, text: str) -> InvocationWork:
     except PerdureError as error:
         raise PartitionUnavailable(
             f"its calls in partition {partition} can't be checked for at-most-once steps and "
-            "compensations: retry when that partition is available and all nodes are upgraded"
+            "compensations: retry when that partition is available"
         ) from error
     return msgspec.convert(document, InvocationWork)
 

@@ -26,7 +26,7 @@ const CANCELLED_CODE = 409;
 export function statusOf({ status, result }) {
   if (status !== "completed") return status;
   if (result?.outcome) return result.outcome;
-  // Nodes of earlier releases don't report the outcome.
+  // A row from before apply version 7 may lack the outcome.
   if (result?.kind !== "failure") return "succeeded";
   const message = (result.message ?? "").toLowerCase();
   if (result.code === CANCELLED_CODE && /^cancell?ed/.test(message)) return "cancelled";

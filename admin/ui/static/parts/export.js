@@ -59,7 +59,7 @@ async function read(id, hasValues, onRead) {
     }
   }
   const { next_from: _, ...rest } = first;
-  const times = await get(path`perdure/invocations/${id}/times`).catch(() => null); // unknown to older releases
+  const times = await get(path`perdure/invocations/${id}/times`).catch(() => null);
   const why = await get(path`perdure/invocations/${id}/why`).catch(() => undefined);
   // The file is still useful without a replay, and `perdure debug` reports the reason.
   const replay = hasValues ? await readReplay(id, first.run_number).catch((error) => ({ error: error.message })) : undefined;

@@ -139,7 +139,7 @@ function WholeOffer({ of, index, inspector }) {
   if (of.arguments.every(({ json }) => json)) return null;
   const { from, isWhole } = results[results.length - 1];
   if (isWhole && from === index && !isEncrypted) {
-    return html`<${Note}>These arguments are too large to show in full, or the worker is older than 0.8. Use <code>perdure debug</code> instead.<//>`;
+    return html`<${Note}>These arguments are too large to show in full. Use <code>perdure debug</code> instead.<//>`;
   }
   return html`<p class="offer"><button type="button" class="in-row" disabled=${isBusy} onClick=${() => inspector.inspect(index, true)}>${isBusy ? "Replaying …" : "Show in full"}</button></p>
     ${inspector.index === index && html`<${Problem} inspector=${inspector} />`}`;

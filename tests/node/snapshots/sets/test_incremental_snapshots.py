@@ -13,6 +13,7 @@ from tests.simulation.harness.environment.loop import run
 from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
 from tests.simulation.harness.environment.ports import SimClock, SimEntropy, SimExecutor
 from tests.simulation.harness.environment.table_backup import image_of, rows_of
+from tests.support.whole_file_snapshots import RepositoryOfAnyRelease
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
@@ -80,7 +81,7 @@ class Destination:
                 key_id=self.store.key_id,
                 sizes=SIZES,
             )
-            results.append(await operation(SnapshotRepository(ports, OWNER, retain=1)))
+            results.append(await operation(RepositoryOfAnyRelease(ports, OWNER, retain=1)))
 
         results = []
         run(1, main)
@@ -196,7 +197,7 @@ def test_mostly_obsolete_packs_are_replaced(destination: Destination) -> None:
     assert destination.read(third) == kept
 
 
-def test_format_1_is_written_until_all_nodes_are_upgraded(destination: Destination) -> None:
+def test_snapshot_of_format_1_stays_readable_beside_later_ones(destination: Destination) -> None:
     rows = random_rows(50)
     old = destination.take(rows, 1, INCREMENTAL_SNAPSHOTS - 1)
     assert (destination.manifest(old).format, destination.packs()) == (1, {})

@@ -27,6 +27,7 @@ from tests.simulation.harness.environment.table_backup import (
     image_of,
     rows_of,
 )
+from tests.support.whole_file_snapshots import RepositoryOfAnyRelease
 
 from perdure.core.errors import PerdureError, SnapshotsUnavailable
 from perdure.core.limits import SNAPSHOT_ORPHAN_MS
@@ -99,7 +100,7 @@ class SimulatedSnapshots:
             entropy=SimEntropy(dice),
             sizes=SMALL_CHUNKS,
         )
-        return SnapshotRepository(ports, OWNER, retain)
+        return RepositoryOfAnyRelease(ports, OWNER, retain)
 
     def _image(self) -> SimImage:
         if self.dice.random() < 0.8:
