@@ -1,13 +1,14 @@
 """An invocation releases its slots while its host is missing, and queues for them again later."""
 
 import pytest
+from tests.engine.command_versions import SERVICE_PAUSES
 from tests.engine.engine_harness import EngineHarness, harness_at
 from tests.engine.entries import SERVICE
 from tests.engine.shared_pool_calls import check_empty, finish, settle
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import QueueChanged, StartAttempt
-from perdure.engine.commands.apply_version import HOST_QUEUES, HOST_WAITS, SERVICE_PAUSES, VERSIONS
+from perdure.engine.commands.apply_version import HOST_QUEUES, HOST_WAITS, VERSIONS
 from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,

@@ -2,10 +2,11 @@
 
 import pytest
 from tests.engine import entries as e
+from tests.engine.command_versions import PURGED_PROMISES
 from tests.engine.engine_harness import EngineHarness
 
 from perdure.core.hashing import workflow_invocation_id
-from perdure.engine.commands.apply_version import PURGED_PROMISES, VERSIONS
+from perdure.engine.commands.apply_version import VERSIONS
 from perdure.engine.commands.commands import Kill, PurgePromises, RaiseApplyVersion
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.table_rows import TableId

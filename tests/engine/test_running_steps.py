@@ -1,12 +1,12 @@
 """An invocation's row records the worker that runs its steps, and a kill passes that on."""
 
 import pytest
+from tests.engine.command_versions import STEP_OWNERS
 from tests.engine.engine_harness import EngineHarness, harness_at
 from tests.engine.entries import SERVICE, exclusive, run, run_result, shared, sleep
 
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import AbortAttempt, Stale, StartAttempt
-from perdure.engine.commands.apply_version import STEP_OWNERS
 from perdure.engine.commands.commands import Kill, Resume
 from perdure.engine.commands.effects import ReportSteps
 from perdure.engine.tables.invocations import RunningSteps, Target, Worker, object_of
