@@ -49,7 +49,7 @@ def test_image_installs_the_init_that_it_starts() -> None:
 def test_dockerignore_lists_all_sources() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     files = ["pyproject.toml", "setup.py", project["readme"], *project["license-files"]]
-    files += ["constraints.txt"]
+    files += ["constraints.txt", "CHANGELOG.md"]
     files += ["docs/*.md", "docs/errors", "docs/python"]  # the manual that nodes serve
     ignored, *others = [
         line

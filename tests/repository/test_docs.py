@@ -24,7 +24,9 @@ def _pages() -> list[str]:
         text=True,
         check=True,
     )
-    return [name for name in listed.stdout.splitlines() if (ROOT / name).is_file()]
+    # The links in a symlinked page are relative to the original.
+    names = listed.stdout.splitlines()
+    return [name for name in names if (ROOT / name).is_file() and not (ROOT / name).is_symlink()]
 
 
 PAGES = _pages()
@@ -71,5 +73,5 @@ def test_language_models_get_the_same_index() -> None:
 def test_index_lists_all_pages() -> None:
     linked = {link.partition("#")[0] for link in _links("docs/README.md")}
     pages = {page.relative_to(DOCS).as_posix() for page in MANUAL}
-    missing = pages - linked - {"README.md"}
+    missing = pages - linked - {"README.md", "CHANGELOG.md"}  # a symlink to ../CHANGELOG.md
     assert not missing, f"docs/README.md lacks {sorted(missing)}"

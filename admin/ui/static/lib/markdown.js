@@ -4,6 +4,7 @@
  *   | { kind: "list", isOrdered: boolean, items: Block[][] } | { kind: "table", head: string[], rows: string[][] }} Block
  * @typedef {{ kind: "text" | "code" | "strong" | "em", text: string } | { kind: "link", text: string, target: string }} Piece */
 
+const CHANGELOG = "CHANGELOG";
 const FENCE = /^\s*```/;
 const HEADING = /^(#{1,6}) +(.+)$/;
 const ITEM = /^( *)([-*]|\d+\.) +/;
@@ -107,10 +108,12 @@ export function pageOf(from, target) {
   const [path, hash = ""] = target.split("#");
   if (/^\w+:/.test(target) || (path && !path.endsWith(".md"))) return null;
   if (!path) return { parts: from.split("/"), hash };
-  const parts = from.split("/").slice(0, -1);
+  // Links are relative to the page's place in the repository, where the changelog is outside docs/.
+  const parts = from === CHANGELOG ? [] : ["docs", ...from.split("/").slice(0, -1)];
   for (const part of path.replace(/\.md$/, "").split("/")) {
     if (part !== "..") parts.push(part);
     else if (parts.pop() === undefined) return null;
   }
-  return { parts, hash };
+  if (parts.join("/") === CHANGELOG) return { parts, hash };
+  return parts[0] === "docs" ? { parts: parts.slice(1), hash } : null;
 }

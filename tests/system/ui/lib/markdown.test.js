@@ -54,6 +54,13 @@ test("links lead to pages of the manual, or elsewhere", () => {
   assert.deepEqual([pageOf("ui", "../README.md"), pageOf("ui", "https://a.example/b.md"), pageOf("ui", "pictures/a.webp")], [null, null, null]);
 });
 
+test("the changelog is a page of the manual, although it is outside docs/", () => {
+  assert.deepEqual(pageOf("upgrading", "../CHANGELOG.md#removed-names"), { parts: ["CHANGELOG"], hash: "removed-names" });
+  assert.deepEqual(pageOf("CHANGELOG", "docs/errors/FAB0008.md"), { parts: ["errors", "FAB0008"], hash: "" });
+  assert.equal(pageOf("CHANGELOG", "bench/README.md"), null);
+  assert.match(readFileSync(new URL("CHANGELOG.md", MANUAL), "utf8"), /^# Changelog/);
+});
+
 test("each page of the manual is read whole, and its links to others work", () => {
   const pages = readdirSync(MANUAL, { recursive: true }).filter((name) => /^((errors|python)\/)?[\w-]+\.md$/.test(name));
   assert(pages.length > 100);
