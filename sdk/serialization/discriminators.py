@@ -75,7 +75,7 @@ def _keep_discriminators(hint: Any) -> Any:
 
 
 def _select_metadata(metadata: Any) -> Any:
-    from pydantic import Discriminator, Field, Tag  # pydantic is optional
+    from pydantic import Discriminator, Field, Tag  # slow to import
     from pydantic.fields import FieldInfo
 
     match metadata:

@@ -6,6 +6,7 @@ Without these patches, pydantic:
 - reads an ``Iterable`` as an iterator that can be consumed only once.
 - loses the types of fields inherited from a generic base such as ``Page[date]``.
 - rejects the ``null`` that it writes for ``name: str = None``.
+- loses NaN and infinity in a ``Decimal`` or under ``Any``. Types with models keep this behaviour.
 """
 
 import re
@@ -34,11 +35,12 @@ from perdure.sdk.serialization.custom_types import find_custom_type, has_custom_
 from perdure.sdk.serialization.hints import LostField, inherited_types, variables_of
 from perdure.sdk.serialization.records import field_names
 
-RELEASE = tuple(map(int, VERSION.split(".")[:2]))
-"""The major and minor version of pydantic."""
-_REBUILD: dict[str, Any] = {"_use_prebuilt": False} if RELEASE >= (2, 13) else {}
+_RELEASE = tuple(map(int, VERSION.split(".")[:2]))
+_REBUILD: dict[str, Any] = {"_use_prebuilt": False} if _RELEASE >= (2, 13) else {}
 """Applies patches to nested models too. Earlier releases always reuse their prebuilt validators."""
 _ANY: Any = TypeAdapter(Any)
+_DECIMAL = {"type": "decimal"}  # without constraints
+_ANY_DECIMAL = {**_DECIMAL, "allow_inf_nan": True}
 _CLASSES = ("dataclass", "typed-dict", "named-tuple")
 _PLAIN = re.compile(r"(?:(?:str|int|float|bool|NoneType):\d+[],])+")
 """Matches pydantic's names for type arguments whose values round-trip without a declared type."""
@@ -70,6 +72,13 @@ def read_all(adapter: Any, config: Any = None) -> Any:
         schema = adapter.core_schema = change_parts(schema, lambda part: part)
         adapter.serializer = SchemaSerializer(schema, config)
         adapter.validator = SchemaValidator(schema, config, **_REBUILD)
+    if not has_part(schema, lambda part: hasattr(part.get("cls"), "__pydantic_validator__")):
+        if has_part(schema, lambda part: part["type"] == "any"):
+            constants: Any = {**(config or {}), "ser_json_inf_nan": "constants"}
+            adapter.serializer = SchemaSerializer(schema, constants)
+        if has_part(schema, _DECIMAL.__eq__):
+            schema = change_parts(schema, lambda part: _ANY_DECIMAL if part == _DECIMAL else part)
+            adapter.validator = SchemaValidator(schema, config)
     if has_part(schema, _is_unread):
         adapter.validator = SchemaValidator(change_parts(schema, _with_forms), config, **_REBUILD)
     return adapter

@@ -4,8 +4,7 @@ msgspec encodes dataclasses, TypedDicts, structs, unions, enums and dates. Plain
 stored unchanged.
 
 pydantic takes over the whole value if the type contains a pydantic model or field, a path, or a
-union of dataclasses. If pydantic isn't installed, ``fallback_codec.py`` handles paths and unions of
-dataclasses.
+union of dataclasses. It is slow to import, so it is loaded only for such types.
 """
 
 import inspect
@@ -86,24 +85,14 @@ def _choose(hint: Any) -> Codec:
     if has_part(hint, has_composed_keys):
         raise TypeError("a dict has keys that JSON doesn't support. Use a list of pairs instead")
     if has_part(hint, is_pydantic_type) or has_part(hint, has_pydantic_keys, lambda _: {}):
-        try:
-            return _extended_codec(hint)
-        except ImportError as error:
-            raise TypeError(
-                f"the dictionary keys in {hint} require pydantic. Install it (pip install "
-                "pydantic), or use str or int keys"
-            ) from error
+        return _extended_codec(hint)
     if not has_bytes(hint) and has_part(hint, has_pydantic_keys, types_of_fields):
-        with suppress(TypeError, ImportError):  # msgspec can still write the field if it is empty
+        with suppress(TypeError):  # msgspec can still write the field if it is empty
             return _extended_codec(hint)
     try:
         json_schema(hint)
     except UNKNOWN:
-        try:
-            return _extended_codec(hint)  # for paths and unions of dataclasses, for example
-        except ImportError:
-            pass
-        raise
+        return _extended_codec(hint)  # for paths and unions of dataclasses, for example
     has_part(hint, check_fields, types_of_fields)  # called only for the error that it may raise
     codec = _json_codec(hint)
     if not has_bytes(hint):
@@ -234,23 +223,29 @@ def _read_plain(data: bytes) -> bytes:
 _make_cached = lru_cache(maxsize=4096)(_make)
 
 
-def _extended_codec(hint: Any) -> Codec:
-    """Returns the codec for a type that msgspec doesn't support.
+def _extended_codec(hint: Any, *, is_stored: bool = False) -> Codec:
+    """Returns pydantic's codec for a type.
+
+    On Python 3.11, a ``typing.TypedDict`` is accepted only alongside a path or a union of
+    dataclasses, or to read a value that ``is_stored`` already. Accepting more would start to
+    validate step results that are recorded as plain JSON, such as unions of ``TypedDict`` classes.
 
     Raises:
-        ImportError: The type requires pydantic.
-        TypeError: pydantic doesn't support the type either.
+        TypeError: pydantic doesn't support the type.
     """
-    try:
-        return _pydantic_codec(hint)
-    except (ImportError, TypeError) as error:
-        if isinstance(error, TypeError) and _OLD_TYPED_DICT not in str(error):
-            raise
-        from perdure.sdk.serialization.fallback_codec import fallback_codec, needs_fallback
+    from perdure.sdk.serialization.pydantic_codec import model_codec
 
-        if not needs_fallback(hint):
+    try:
+        return model_codec(hint)
+    except TypeError as error:
+        if _OLD_TYPED_DICT not in str(error):
             raise
-    return fallback_codec(hint)
+        from perdure.sdk.serialization.typed_dicts import accepting_typed_dicts, has_path_or_union
+
+        if not (is_stored or has_path_or_union(hint)):
+            raise
+    with accepting_typed_dicts(hint):
+        return model_codec(hint)
 
 
 def _decode_extended(hint: Any, data: bytes) -> Any:
@@ -258,16 +253,4 @@ def _decode_extended(hint: Any, data: bytes) -> Any:
 
     This is needed when a change to a type has switched its serializer from pydantic to msgspec.
     """
-    try:
-        codec = _pydantic_codec(hint)
-    except (ImportError, TypeError):
-        from perdure.sdk.serialization.fallback_codec import fallback_codec
-
-        codec = fallback_codec(hint)
-    return codec.decode(data)
-
-
-def _pydantic_codec(hint: Any) -> Codec:
-    from perdure.sdk.serialization.pydantic_codec import model_codec  # pydantic is optional
-
-    return model_codec(hint)
+    return _extended_codec(hint, is_stored=True).decode(data)

@@ -5,6 +5,8 @@ BASE_INSTALLATION = """
 import sys
 _PRESENT = {*sys.stdlib_module_names, "perdure", "shop"}
 _PRESENT |= {"msgspec", "h11", "h2", "hpack", "hyperframe", "wsproto"}
+_PRESENT |= {"pydantic", "pydantic_core", "annotated_types", "typing_extensions"}
+_PRESENT |= {"typing_inspection"}
 
 class Finder:
     def __init__(self, finder):

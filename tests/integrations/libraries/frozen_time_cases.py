@@ -14,7 +14,6 @@ from freezegun import freeze_time
 
 from perdure import DeadlineExceeded, Retry, Service, now, step
 from perdure.sdk.serialization.codecs import codec_for
-from perdure.sdk.serialization.fallback_codec import fallback_codec
 from perdure.sdk.serialization.untyped import encode_untyped
 
 START = datetime(2020, 3, 18, 12, tzinfo=UTC)
@@ -132,9 +131,8 @@ def test_dates_of_freezegun_round_trip(is_declared_while_frozen):
     with freeze_time(START):
         kinds = declare() if is_declared_while_frozen else kinds
         at = datetime.now(UTC)
-        makers = codec_for, codec_for, fallback_codec
-        for kind, more, make in zip(kinds, (1, Visit(at=at), Path("a")), makers, strict=True):
-            codec, value = make(kind), kind(at, {date.today(): 1}, more)
+        for kind, more in zip(kinds, (1, Visit(at=at), Path("a")), strict=True):
+            codec, value = codec_for(kind), kind(at, {date.today(): 1}, more)
             content = codec.encode(value)
             assert content.startswith(b'{"at":"2020-03-18T12:00:00Z","counts":{"2020-03-18":1}')
             assert codec.decode(content) == value

@@ -60,7 +60,7 @@ def test_bytes_that_look_like_optional_ones_are_refused() -> None:
 
 
 @pytest.mark.parametrize("value", [timedelta(400, 5), -timedelta(400)])
-def test_years_of_pydantic_are_read_without_it(value: timedelta) -> None:
+def test_years_of_pydantic_are_read_after_a_switch_to_msgspec(value: timedelta) -> None:
     pause = make_dataclass("Pause", [("length", timedelta), ("path", Path | None, None)])
     now = make_dataclass("Pause", [("length", timedelta)])
     assert codec_for(now, Use.STATE).decode(

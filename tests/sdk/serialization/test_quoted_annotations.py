@@ -1,11 +1,8 @@
-"""Annotations with quoted names, and types that require pydantic."""
+"""Annotations with quoted names."""
 
-import sys
 from dataclasses import dataclass
 from types import FunctionType
 from typing import Annotated, Literal, Optional
-
-import pytest
 
 from perdure import Service, step
 from perdure.sdk.serialization.signature import read_signature, result_type
@@ -47,13 +44,3 @@ def test_quoted_name_is_resolved_in_each_module() -> None:
     assert result_type(other) == int | None
     assert read_signature(original).result.decode(b'{"number":7}') == Order(7)
     assert read_signature(other).result.decode(b"7") == 7
-
-
-def test_keys_that_require_pydantic_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "perdure.sdk.serialization.pydantic_codec", None)
-
-    def count() -> dict[bool, tuple[int, int, int]]:  # a type that no other test has cached
-        return {}
-
-    with pytest.raises(TypeError, match=r"count .*keys.*pip install pydantic"):
-        step(count)

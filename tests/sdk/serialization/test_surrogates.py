@@ -16,7 +16,6 @@ from perdure.proto import service_pb2 as pb
 from perdure.sdk.protocol import wire
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
-from perdure.sdk.serialization.fallback_codec import fallback_codec
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
 
 HALF = "hi \ud83d"
@@ -150,9 +149,9 @@ def test_colliding_keys_are_still_rejected() -> None:
         codec_for(Any).encode({1: HALF, "1": HALF})
 
 
-def test_value_round_trips_without_pydantic() -> None:
+def test_value_with_a_path_round_trips() -> None:
     upload = Upload(PurePosixPath("a.txt"), HALF)
-    assert fallback_codec(Upload).record(upload) == codec_for(Upload).record(upload)
+    assert codec_for(Upload).record(upload)[1] == upload
 
 
 def test_untyped_values_keep_their_surrogates() -> None:

@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from tools.repository import ROOT
 
-_REQUIREMENTS = ("perdure[django]", "pydantic")
+_REQUIREMENTS = ("perdure[django]",)
 
 
 def create_environment(folder: Path) -> Path:
