@@ -15,6 +15,7 @@ from perdure.cli.admin_client import AdminClient
 from perdure.cli.errors import AdminApiError
 from perdure.core.errors import NodeUnreachable, UnexpectedAnswer
 from perdure.core.limits import ROUTE_TIMEOUT_MS
+from perdure.core.releases import PREVIOUS_RELEASE
 
 
 @dataclass(slots=True)
@@ -42,7 +43,8 @@ def url(script: Script) -> Iterator[str]:
         def answer(self) -> None:
             body = self.rfile.read(int(self.headers.get("content-length", "0")))
             headers = {name.lower(): value for name, value in self.headers.items()}
-            script.requests.append((f"{self.command} {self.path}", headers, body))
+            if not self.path.endswith("/version"):  # Every command asks for it first.
+                script.requests.append((f"{self.command} {self.path}", headers, body))
             self.send_response(script.status)
             self.send_header("content-length", str(len(script.body)))
             self.end_headers()
@@ -71,7 +73,7 @@ def test_requests_have_path_prefix_and_json_headers(script: Script, url: str) ->
     assert (first, second) == ("POST /prefix/deployments?a=b+c", "GET /prefix/services")
     assert headers["accept"] == headers["content-type"] == "application/json"
     assert headers["authorization"] == "Bearer secret"
-    assert headers["user-agent"].startswith("perdure/")
+    assert headers["user-agent"] == f"perdure/{headers['x-perdure-release']}"
     assert body == b'{"uri": "http://x"}'
 
 
@@ -192,19 +194,22 @@ def test_empty_option_is_a_filter(
         assert f"{option.removeprefix('--')}=&" in asked
 
 
-def test_label_filter_is_checked_before_a_kill(
-    script: Script, url: str, terminal: Terminal
-) -> None:
-    """An older node ignores the filter, and lists all invocations."""
+def test_label_filter_is_escaped(script: Script, url: str, terminal: Terminal) -> None:
     words = ("--label", "show=a,b", "--label", "part=1", "--admin-url", url)
-    script.body = b'{"invocations": [{"id": "inv_1"}]}'
-    done = terminal.type("invocations", "kill", "--yes", *words)
-    assert done.code == 1 and "0.6" in done.err
+    assert terminal.type("invocations", "list", *words).code == 0
     ((asked, _, _),) = script.requests
     assert "label=show%3Da%252Cb%2Cpart%3D1" in asked
-    script.body = b'{"invocations": [{"id": "inv_1", "labels": {"show": "a,b", "part": "1"}}]}'
-    assert "inv_1" in terminal.type("invocations", "list", *words).out
     assert terminal.type("invocations", "kill", "--label", "", "--admin-url", url).code == 2
+
+
+def test_node_before_the_previous_release_gets_no_request(
+    script: Script, url: str, terminal: Terminal
+) -> None:
+    """It could ignore the filter, and kill all invocations."""
+    script.body = b'{"server": "perdure", "server_version": "0.12.9"}'
+    done = terminal.type("invocations", "kill", "--yes", "--label", "a=b", "--admin-url", url)
+    assert done.code and "0.12.9" in done.err and PREVIOUS_RELEASE in done.err
+    assert script.requests == []
 
 
 def test_slow_reads_have_longer_timeout(
@@ -226,6 +231,7 @@ def test_slow_reads_have_longer_timeout(
     ):
         assert terminal.type(*words).code == 0
     assert patience_ms.pop("/v3/deployments/dp_1") < ROUTE_TIMEOUT_MS
+    del patience_ms["/version"]
     assert len(patience_ms) == 6
     assert min(patience_ms.values()) > 2 * ROUTE_TIMEOUT_MS
 
@@ -245,11 +251,11 @@ def test_closed_connection_is_opened_again() -> None:
 
         thread = threading.Thread(target=serve)
         thread.start()
-        assert client.get("/services") == {}
+        assert client.get("/version") == {}
         connection = client._connection
         assert connection is not None
         select.select([connection.sock], [], [], 10)  # the connection is closed
-        assert client.get("/services") == {}
+        assert client.get("/version") == {}
         client.close()
         thread.join()
 

@@ -33,7 +33,7 @@ def test_only_flags_without_a_counterpart_differ_from_those_of_up() -> None:
         ("--replace", "--replace"),
         ("--connect=http://127.0.0.1:1 --port=0", "--port"),
         ("--connect=http://127.0.0.1:1 --host=::1", "--bind-ip"),
-        ("--connect=http://127.0.0.1:1 --name=a --workers=2", None),
+        ("--connect=http://127.0.0.1:1 --name=a --processes=2", None),
     ],
 )
 def test_run_reports_flags_of_its_other_mode(arguments: str, ignored: str | None) -> None:

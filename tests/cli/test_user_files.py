@@ -24,7 +24,7 @@ _READERS: dict[str, tuple[str, Callable[[Path], object]]] = {
     "schedules.toml": ('[a]\ncall = "A/b"', lambda file: _read_schedules(file, is_pruning=False)),
     "schedules.JSON": ('{"a": {"call": 1}}', lambda file: _read_schedules(file, is_pruning=False)),
     "snapshots.key": (b64encode(bytes(32)).decode(), read_sealing_keys),
-    "cluster.secret": ("0123456789abcdef", lambda file: read_cluster_secret(file).value),
+    "cluster.secret": ("0123456789abcdef", read_cluster_secret),
     "webhook.secret": ("secret", lambda file: read_secret(f"file:{file}")),
     "issuer.token": ("token", lambda file: read_file(file).strip()),
     "worker.token": ("pdk_a", lambda _: credentials()),

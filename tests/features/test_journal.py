@@ -1,7 +1,5 @@
 """``run.journal`` names what the handler did in the words with which it was written."""
 
-import pytest
-
 from perdure import (
     Object,
     Service,
@@ -37,7 +35,7 @@ class Shelf(Object, elsewhere=True):
         await self.parts.get("door")
         await self.parts.keys()
         del self.left
-        self.parts.clear()
+        self.parts.delete_object_state()
         sent = await wait_paid.send()
         await sent.signal("paid", 3)
         await sent.result()
@@ -92,8 +90,7 @@ def test_journal_has_the_words_of_an_object(durable: Durable) -> None:
 
     durable.serve(desk, Shelf)
     listener = durable.start(listen)
-    with pytest.warns(RuntimeWarning, match=r"deletes all state of Shelf, including left\. "):
-        run = durable.run(Shelf("tea").tidy, answers[0])
+    run = durable.run(Shelf("tea").tidy, answers[0])
     assert (run.result, listener.result) == (None, "!")
     assert run.journal == [
         "get left",

@@ -25,6 +25,7 @@ from perdure import (
     step,
     sync,
 )
+from perdure.core.releases import PREVIOUS_RELEASE
 from perdure.testing import AsyncDurable, Durable, Stuck
 
 studio = Service("Studio")
@@ -273,32 +274,19 @@ def test_admin_address_is_not_guessed() -> None:
         Client("http://server.invalid", token="secret")._admin()
 
 
-def test_older_server_is_not_trusted_with_new_parameters() -> None:
-    row = {"id": "inv_1", "service": "S", "handler": "h", "status": "paused"}
-    page = {"invocations": [{**row, "created_at": "2026-01-01T00:00:00Z"}]}
+def test_server_before_the_previous_release_is_not_trusted_with_filters() -> None:
     with serving() as old, SyncClient(old.url, admin_url=old.url) as client:
-        old.documents["GET", "/perdure/invocations?label=a%3Db&order=newest&limit=50"] = 200, page
-        old.documents["GET", "/version"] = 200, {"server": "perdure", "server_version": "0.5.0"}
-        with pytest.raises(TerminalError, match=r"0\.6"):
-            client.list(labels={"a": "b"}).page()
-        ended = {**page["invocations"][0], "completed_at": "2026-01-01T00:00:00Z"}
-        query = "result=failed&completed_after=2026-02-01T00%3A00%3A00.000%2B00%3A00&order=newest"
-        old.documents["GET", f"/perdure/invocations?{query}&limit=50"] = (
-            200,
-            {"invocations": [ended]},
-        )
-        with pytest.raises(TerminalError, match=r"0\.6"):
-            client.list(status="failed", since=datetime(2026, 2, 1, tzinfo=UTC)).page()
-        with pytest.raises(TerminalError, match=r"0\.6"):
-            client.invocation(cut, "inv_1").rerun(from_step="transcribe")
+        old.documents["GET", "/version"] = 200, {"server": "perdure", "server_version": "0.12.9"}
         for request in (
-            lambda: client.erase(labels={"a": "b"}),
+            client.list(labels={"a": "b"}).page,
             client.list(labels={"a": "b"}).kill,
             client.list(status="failed").retry,
+            lambda: client.invocation(cut, "inv_1").rerun(from_step="transcribe"),
+            lambda: client.erase(labels={"a": "b"}),
         ):
-            with pytest.raises(TerminalError, match=r"0\.6"):
+            with pytest.raises(TerminalError, match=f"{PREVIOUS_RELEASE} or later"):
                 request()
-        assert {method for method, _ in old.requests} == {"GET"}
+        assert old.requests == []
 
 
 def test_async_fixture_has_a_client(durable_async: AsyncDurable) -> None:

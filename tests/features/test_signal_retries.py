@@ -5,9 +5,7 @@ from typing import Any
 
 import pytest
 
-from perdure import Embedded, Service, SyncClient, TerminalError, Unreachable, signal
-from perdure.core.errors import NotImplementedHere
-from perdure.node.partition.gateway import LocalGateway
+from perdure import Embedded, Service, SyncClient, TerminalError, signal
 from perdure.sdk.client.transport import Transport
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.request_stream import StreamFailure
@@ -28,20 +26,14 @@ def client() -> Iterator[SyncClient]:
 
 @pytest.fixture
 def faults(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What the next requests meet: a ``lost`` response, an ``old`` cluster or a ``proxy``."""
+    """What the next requests meet: a ``lost`` response or a ``proxy``."""
     planned, exchange = list[str](), Transport.exchange
-
-    def reject(*_: object) -> None:
-        raise NotImplementedHere("a node runs an older release")
 
     async def disturb(*arguments: Any) -> Any:
         fault = planned.pop(0) if planned else ""
         if fault == "proxy":
             return WholeResponse(403, [], b"only POST is routed")
-        with monkeypatch.context() as patches:
-            if "old" in fault:
-                patches.setattr(LocalGateway, "check_version", reject)
-            response = await exchange(*arguments)
+        response = await exchange(*arguments)
         return StreamFailure("timeout", "no response") if "lost" in fault else response
 
     monkeypatch.setattr(Transport, "exchange", disturb)
@@ -61,23 +53,11 @@ def test_key_is_recognized_even_after_completion(client: SyncClient) -> None:
         run.signal("paid", 9, idempotency_key="third")
 
 
-@pytest.mark.parametrize("plan", [["lost"], ["old", "old"], ["proxy"]])
+@pytest.mark.parametrize("plan", [["lost"], ["proxy"]])
 def test_signal_succeeds_once(client: SyncClient, faults: list[str], plan: list[str]) -> None:
     run = client.send(collect)
     for cents in (5, 7):
         faults += plan
         run.signal("paid", cents)
         assert not faults
-    assert run.result() == [5, 7]
-
-
-@pytest.mark.parametrize("plan", [["lost", "old"], ["old", "old and lost"]])
-def test_signal_is_not_repeated_where_its_key_is_ignored(
-    client: SyncClient, faults: list[str], plan: list[str]
-) -> None:
-    run = client.send(collect)
-    faults += plan
-    with pytest.raises(Unreachable):
-        run.signal("paid", 5)
-    run.signal("paid", 7)
     assert run.result() == [5, 7]

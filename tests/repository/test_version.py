@@ -3,16 +3,33 @@
 import re
 from pathlib import Path
 
+from tests.support.syntax import outline, python_files
 from tests.system.process.previous_release import PREVIOUS_RELEASE
-from tools.repository import ROOT
+from tools.repository import ROOT, SOURCES
 
 import perdure
-from perdure.engine.commands.apply_version import VERSIONS
+from perdure.core import releases
+from perdure.engine.commands import apply_version
+from perdure.engine.commands.apply_version import LIVE_VERSION_MIN, VERSIONS
 
 # An image tag, or a version in Chart.yaml.
 _STATED_VERSION = re.compile(
     r"(?:\bperdure:|newTag: |^version: |^appVersion: )(\d+\.\d+\.\d+)", re.M
 )
+# These read stored data of any age, so they may depend on an old apply version.
+_READERS_OF_OLD_DATA = {
+    "admin/api/invocations/index_merge.py",  # A read-only node serves old tables.
+    "admin/sql/outcome_index.py",
+    "node/registry/catalogue.py",  # A deployment at an address keeps its stored SDK version.
+    "node/snapshots/continuous/continuous_backup.py",
+    "node/snapshots/continuous/resumption.py",
+    "node/snapshots/formats/snapshot_files.py",
+    "node/snapshots/policy.py",
+    "node/snapshots/pruning/pins.py",
+    "node/snapshots/sets/repository.py",
+    "node/split/snapshot_split.py",
+    "node/upkeep/table_transfer.py",
+}
 
 
 def _releases() -> list[str]:
@@ -58,3 +75,22 @@ def test_upgrades_are_tested_from_the_previous_release() -> None:
     assert (ROOT / f"tests/embed/data/{PREVIOUS_RELEASE}.tar.xz").exists()
     for journals in ("sdk/runtime/sagas", "sdk/runtime/faults", "ai/agents"):
         assert (ROOT / f"tests/{journals}-{PREVIOUS_RELEASE}.msgpack.xz").exists()
+
+
+def test_this_release_runs_only_beside_the_previous_one() -> None:
+    assert releases.PREVIOUS_RELEASE == VERSIONS[LIVE_VERSION_MIN] == _releases()[1]
+
+
+def test_only_the_engine_and_readers_of_old_data_know_old_apply_versions() -> None:
+    """Leaders raise their partitions to ``LIVE_VERSION_MIN``, so any other gate is always open."""
+    old = {
+        f"{apply_version.__name__}.{name}"
+        for name, value in vars(apply_version).items()
+        if type(value) is int and value <= LIVE_VERSION_MIN and name != "LIVE_VERSION_MIN"
+    }
+    users = {
+        path.relative_to(ROOT).as_posix()
+        for path in python_files(*(each for each in SOURCES if each != "engine"))
+        if not old.isdisjoint(outline(path).imports)
+    }
+    assert users == _READERS_OF_OLD_DATA

@@ -104,7 +104,7 @@ def test_signals_state_labels_and_deadline_survive_continue_as_new(durable):
     client = durable.client
     run = client.send(Counter("a").run)
     for number in (1, 2, 4):
-        run.resolve("add", number)
+        run.signal("add", number)
     with pytest.raises(DeadlineExceeded):
         run.result()
     assert client.call(Counter("a").read) == 7

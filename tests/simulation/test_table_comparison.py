@@ -3,7 +3,6 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
 from tests.simulation.harness.cluster.cluster_machine import ClusterLife
 from tests.simulation.harness.cluster.simulated_cluster import SimulatedCluster
 from tests.simulation.harness.environment.loop import SimLoop, run
@@ -170,19 +169,10 @@ def _slow_down(life: ClusterLife, seconds: float) -> list[int]:
 
 
 @pytest.mark.parametrize(
-    ("event", "is_older", "outcome"),
-    [
-        ("nothing", False, None),
-        ("damage", False, "replaced"),
-        ("restart", False, "skipped"),
-        ("stop", False, "skipped"),
-        ("nothing", True, None),
-        ("damage", True, "skipped"),
-    ],
+    ("event", "outcome"),
+    [("nothing", None), ("damage", "replaced"), ("restart", "skipped"), ("stop", "skipped")],
 )
-def test_comparison_reports_a_replica_that_lost_its_tables(
-    event: str, is_older: bool, outcome: str | None
-) -> None:
+def test_comparison_reports_a_replica_that_lost_its_tables(event: str, outcome: str | None) -> None:
     async def main(loop: SimLoop) -> None:
         cluster = SimulatedCluster(loop, 4)
         cluster.is_flaky = False
@@ -191,16 +181,12 @@ def test_comparison_reports_a_replica_that_lost_its_tables(
         await _compare(cluster)
         victim = _find_follower(cluster)
         node = victim.host.identity.node_id
-        if is_older:
-            await _omit_generation(cluster, victim)
         first_lsn = loop.create_future()
 
         def interrupt(lsn: int, snapshot: Snapshot) -> None:
             if not first_lsn.done():
                 first_lsn.set_result(lsn)
                 snapshot.close()
-            elif is_older and lsn <= first_lsn.result():
-                snapshot.close()  # Tables that are copied from another node are past this record.
             else:
                 compute(lsn, snapshot)
 
@@ -223,17 +209,6 @@ def test_comparison_reports_a_replica_that_lost_its_tables(
             await life.machine.end("kill")
 
     run(4, main)
-
-
-async def _omit_generation(cluster: SimulatedCluster, life: ClusterLife) -> None:
-    """Makes a replica report what release 0.12.0 does."""
-    replica = life.host.table_comparer._replicas[PARTITION]
-    positions = replica.positions
-    replica.positions = lambda: replace(positions(), tables_generation=0)
-    detector, writer = cluster.lives()[0].host.plane.detector, life.host.plane.detector.me
-    await cluster.until(
-        lambda: not detector.replica_report(writer, PARTITION).tables_generation, "it has reported"
-    )
 
 
 def _is_whole(cluster: SimulatedCluster) -> bool:

@@ -22,7 +22,6 @@ def count_delayed_retries(*deployments: str) -> Totals:
 
 
 def test_delayed_retries_are_grouped_and_counted_by_deployment() -> None:
-    of_older_leader = count_delayed_retries("dp_1", "dp_1")
-    of_older_leader.failures[0].by_deployment = {}
-    (group,) = merge([count_delayed_retries("dp_1", "dp_2"), of_older_leader]).failures
+    parts = count_delayed_retries("dp_1", "dp_2"), count_delayed_retries("dp_1", "dp_1")
+    (group,) = merge(parts).failures
     assert (group.count, group.by_deployment) == (4, {"dp_1": 3, "dp_2": 1})

@@ -14,7 +14,7 @@ from perdure.cli.operations.diagnostics.cluster import check_cluster
 from perdure.cli.operations.diagnostics.findings import Finding, Level
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import Addresses
-from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
+from perdure.engine.commands.apply_version import APPLY_VERSION, LIVE_VERSION_MIN, VERSIONS
 
 
 def findings(status: ClusterStatus) -> list[Finding]:
@@ -23,14 +23,12 @@ def findings(status: ClusterStatus) -> list[Finding]:
 
 
 def test_features_and_nodes_are_named() -> None:
-    assert FEATURES.keys() <= VERSIONS.keys()
+    assert FEATURES.keys() == {APPLY_VERSION}
     assert findings(cluster()) == []
-    (found,) = findings(cluster(held_back=(HeldBack(3, ("node-2", "node-3")),)))
+    (found,) = findings(cluster(held_back=(HeldBack(APPLY_VERSION, ("node-2", "node-3")),)))
     assert found.level is Level.NOTE
-    assert found.what == (
-        "scopes and limits, schedules, streams, hooks and webhooks can't be used until all nodes "
-        "run release 0.3.0 or later. Not upgraded yet: node-2, node-3"
-    )
+    assert found.what.startswith(FEATURES[APPLY_VERSION][0])
+    assert found.what.endswith(f"{perdure.__version__} or later. Not upgraded yet: node-2, node-3")
     assert (
         found.advice == "upgrade node-2, node-3; a node that is down must be started at least once"
     )
@@ -39,7 +37,7 @@ def test_features_and_nodes_are_named() -> None:
 def test_node_of_this_release_that_starts_is_no_news() -> None:
     two = node(TWO)
     two = replace(two, value=replace(two.value, software=perdure.__version__))
-    held_back = (HeldBack(3, ("node-2",)),)
+    held_back = (HeldBack(APPLY_VERSION, ("node-2",)),)
     assert findings(cluster(node(ONE), two, held_back=held_back)) == []
     two = replace(two, state=NodeState.DEAD)
     assert len(findings(cluster(node(ONE), two, held_back=held_back))) == 1
@@ -49,7 +47,7 @@ def test_nothing_is_held_back_after_the_upgrade() -> None:
     async def main(loop: SimLoop) -> None:
         simulated = SimulatedCluster(loop, 1)
         old = simulated.machines[2]
-        old.apply_version = 2
+        old.apply_version = LIVE_VERSION_MIN
         await simulated.start()
 
         def nodes() -> set[tuple[str, ...]]:

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 from tests.cli.terminal import Terminal
@@ -154,14 +153,9 @@ def test_partition_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
     assert terminal.type("partitions", "lead", "0", *address).code == exit_codes.USAGE
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_wait_fails_while_a_node_is_down(
-    terminal: Terminal, admin: FakeAdminServer, is_old: bool
-) -> None:
+def test_wait_fails_while_a_node_is_down(terminal: Terminal, admin: FakeAdminServer) -> None:
     seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD))
     document = to_document(merged_status(seen, {}))
-    if is_old:
-        del document["restart_blockers"]
     admin.documents["GET", "/perdure/cluster"] = (200, document)
     done = terminal.type("cluster", "wait", "--timeout", "0", "--json", "--admin-url", admin.url)
     assert done.code == exit_codes.FAILED

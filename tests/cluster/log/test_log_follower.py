@@ -6,14 +6,13 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 from msgspec.structs import replace
-from tests.cluster.log.log_server_harness import batch
 from tests.cluster.simulated_nodes import SimulatedNodes, SlowDisk, simulate
 
 from perdure.cluster.log.log_follower import READER_BATCH_MS
 from perdure.cluster.log.partition_register import partition_key
 from perdure.cluster.log.replication_sender import REPLICATION_ROUND_MS, REPLICATION_TICK_MS
 from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.log_messages import ReadSegment, SealSegment
+from perdure.cluster.protocol.log_messages import ReadSegment
 from perdure.cluster.protocol.log_types import Member
 from perdure.cluster.protocol.segment_chain import UnsafeClose
 from perdure.cluster.protocol.sequencer import REPLICA_BACKLOG_MS_MAX
@@ -344,35 +343,6 @@ def test_follower_waits_for_replica_with_record() -> None:
         await world.until(lambda: [r.payload for r in found] == [b"1", b"2"])
 
     simulate(body, nodes=4)
-
-
-@pytest.mark.parametrize(
-    "obstacle", [None, "replicated", "sealed", "restarted", "remote writer", "unsynced"]
-)
-def test_unreleased_record_is_read_only_if_its_running_writer_has_synced_the_only_copy(
-    obstacle: str | None,
-) -> None:
-    async def body(world: SimulatedNodes) -> None:
-        one, two = world.nodes
-        copies = 2 if obstacle == "replicated" else 1
-        writer = two if obstacle == "remote writer" else one
-        taken = await writer.running.take_over(nodeset=world.members()[:copies], replication=copies)
-        ref = taken.opened.ref
-        if obstacle == "unsynced":
-            one.running.writer.close()
-        one.running.server.store(batch(0, 1, ref=ref), lambda _: None)
-        await asyncio.sleep(0.01)
-        if obstacle == "sealed":
-            one.running.server.answer(SealSegment(ref, 2), lambda _: None)
-        elif obstacle == "restarted":
-            await one.kill()
-            await one.start()
-            await world.connected()
-        delivered = two.running.follow()
-        await asyncio.sleep(1)
-        assert len(delivered) == one.running.server.state(ref.key).kgt == int(obstacle is None)
-
-    simulate(body, nodes=2)
 
 
 def test_follower_neither_reads_nor_builds_on_records_that_an_unsafe_close_discarded() -> None:

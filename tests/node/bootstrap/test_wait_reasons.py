@@ -52,7 +52,7 @@ def test_wrong_secret_is_named(tmp_path: Path, secret: str, reason: str) -> None
 
 
 def test_node_without_tls_is_named(tmp_path: Path) -> None:
-    """A node of a release before 0.2 ends connections that begin with TLS."""
+    """A node without encryption ends connections that begin with TLS."""
 
     async def check() -> str:
         old = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
@@ -71,7 +71,7 @@ def test_node_without_tls_is_named(tmp_path: Path) -> None:
             await own.aclose()
             old.close()
 
-    assert re.match("n2 at .* reject each other .*a release before 0.2", asyncio.run(check()))
+    assert re.match("n2 at .* reject each other .*without encryption", asyncio.run(check()))
 
 
 def test_fault_of_own_certificate_is_named(tmp_path: Path) -> None:

@@ -233,7 +233,6 @@ def test_kill_and_effects_in_one_turn_of_the_loop(book: Playbook) -> None:
     book.run("invoke a S/h", [])
     harness = book.harness
     id = harness.names["a"]
-    session = harness.engines.session(id)
     stream = harness.streams["a"]
     book.run("respond a 200 content-type=application/vnd.restate.invocation.v6", [])
     harness.propose(Kill(id))
@@ -241,7 +240,6 @@ def test_kill_and_effects_in_one_turn_of_the_loop(book: Playbook) -> None:
     book.run("wait 0", [])
     assert harness.engines.status(id) == "completed"
     assert harness.engines.journal(id) == ["Input"]
-    assert session == 1
 
 
 def test_completion_and_kill_in_one_record() -> None:

@@ -21,13 +21,13 @@ FAILURES = [
     ("responses", "seeds"),
     [
         ([*FAILURES, SEED], ["7"]),
-        ([OLD_SERVER, SEED], [None, "7"]),
+        ([OLD_SERVER, SEED], ["7"]),
         ([SEED, OLD_SERVER, *FAILURES], ["7"] * 6),
         ([SEED, Answer(200, [], b'{"seed": 8}')], ["7", "8"]),
     ],
-    ids=["waits", "upgraded", "keeps-its-seed", "replaced"],
+    ids=["waits", "waits-for-an-upgrade", "keeps-its-seed", "replaced"],
 )
-def test_seed_of_successive_workers(monkeypatch, capsys, responses, seeds) -> None:
+def test_seed_of_successive_workers(monkeypatch, responses, seeds) -> None:
     remaining = iter(responses)
 
     async def send_alone(*_):
@@ -45,4 +45,3 @@ def test_seed_of_successive_workers(monkeypatch, capsys, responses, seeds) -> No
     monkeypatch.setattr(server_route, "send_alone", send_alone)
     monkeypatch.setattr(seed_fetcher, "_DELAY_MIN_S", 0)
     asyncio.run(scenario())
-    assert ("supplies no hash seed" in capsys.readouterr().err) == (None in seeds)
