@@ -3,21 +3,13 @@
 Editors and PowerShell may add a byte order mark, save as UTF-16 or end lines with CRLF. All
 user-written files are read through this module, so that these differences don't matter.
 
-``ValueError`` messages are worded to follow the file's name, as in "isn't valid UTF-16".
+``ValueError`` messages are worded to follow the file's name, as in "isn't UTF-8 text".
 """
 
-import codecs
+import json
 from pathlib import Path
 
 from perdure.core.limits import TEXT_FILE_BYTES_MAX
-
-# UTF-32 must come first, because its little-endian BOM starts with the UTF-16 one.
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "UTF-32"),
-    (codecs.BOM_UTF32_BE, "UTF-32"),
-    (codecs.BOM_UTF16_LE, "UTF-16"),
-    (codecs.BOM_UTF16_BE, "UTF-16"),
-)
 
 
 def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
@@ -55,34 +47,31 @@ def decode_text(content: bytes) -> str:
     Raises:
         ValueError: The content isn't text in a supported encoding.
     """
-    try:
-        text = to_utf8(content).decode()
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"isn't UTF-8 text (line {line}): save it as UTF-8") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return _decode(content, "strict").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def to_utf8(content: bytes) -> bytes:
-    """Converts text that starts with a byte order mark to UTF-8, and removes the mark.
+    """Converts text to UTF-8 without a byte order mark.
 
-    Content without a mark is returned unchanged. It isn't validated as UTF-8, because the comments
-    in a PEM file may use any encoding.
+    Bytes that aren't valid UTF-8 are preserved, because the comments in a PEM file may use any
+    encoding.
 
     Raises:
-        ValueError: The content is invalid UTF-16 or UTF-32, or looks like UTF-16 without a mark.
+        ValueError: The content is invalid UTF-16 or UTF-32.
     """
-    for mark, encoding in _MARKS:
-        if content.startswith(mark):
-            try:
-                return content.decode(encoding).encode()
-            except UnicodeDecodeError:
-                raise ValueError(f"isn't valid {encoding}: save it as UTF-8") from None
-    if b"\0" in content[:2]:
-        raise ValueError("is in UTF-16 without a byte order mark: save it as UTF-8")
-    return content.removeprefix(codecs.BOM_UTF8)
+    return _decode(content, "surrogateescape").encode(errors="surrogateescape")
 
 
 def explain_unreadable(error: OSError | ValueError) -> str:
     """Describes a read error as a phrase that can follow the file's name."""
     return f"can't be read: {error.strerror or error}" if isinstance(error, OSError) else str(error)
+
+
+def _decode(content: bytes, errors: str) -> str:
+    try:
+        return content.decode(json.detect_encoding(content), errors)
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding, errors).count("\n") + 1
+        raise ValueError(
+            f"isn't {error.encoding.upper()} text (line {line}): save it as UTF-8"
+        ) from None

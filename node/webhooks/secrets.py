@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 
 from perdure.core.secret import Secret
-from perdure.core.text_files import read_utf8
+from perdure.core.text_files import read_bytes, to_utf8
 
 SYNTAX = "env:NAME or file:/path"
 _REFERENCE = re.compile(r"env:[A-Za-z_][A-Za-z0-9_]*|file:/.+", re.ASCII | re.DOTALL)
@@ -43,10 +43,12 @@ def read_secret(reference: str) -> Secret[str]:
             raise ValueError(f"this node has no environment variable {place}: set it, and restart")
         return Secret(secret.strip())
     try:
-        secret = read_utf8(Path(place)).decode().strip()
+        content = read_bytes(Path(place))
+        secret = to_utf8(content).decode().strip()
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
         raise ValueError(f"this node can't read {place}: {reason}") from error
-    if not secret:
+    # A crash can leave a file full of zeros, which is a key that anyone could sign with.
+    if not secret or not any(content):
         raise ValueError(f"{place} is empty: write the secret into it")
     return Secret(secret)

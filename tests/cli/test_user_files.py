@@ -48,6 +48,13 @@ def test_encoding_and_line_endings_make_no_difference(
         assert read(file) == expected, encoding
 
 
+def test_webhook_secret_of_zeros_counts_as_empty(tmp_path: Path) -> None:
+    file = tmp_path / "secret"
+    file.write_bytes(bytes(32))
+    with pytest.raises(ValueError, match="is empty"):
+        read_secret(f"file:{file}")
+
+
 def test_empty_schedule_file_prunes_nothing(tmp_path: Path) -> None:
     file = tmp_path / "schedules.toml"
     file.write_text("\n")

@@ -40,8 +40,7 @@ def test_uses_process_environment_by_default(monkeypatch: pytest.MonkeyPatch) ->
     [
         (None, "can't be read: No such file"),
         (b"a = 1\n# gr\xfcn\n", r"isn't UTF-8 text \(line 2\)"),
-        ("a = 1".encode("utf-16-le"), "is in UTF-16"),
-        ("a = 1".encode("utf-16")[:-1], "isn't valid UTF-16"),
+        ("a = 1\nb = 2".encode("utf-16")[:-1], r"isn't UTF-16-LE text \(line 2\)"),
         (b"a = \n", "isn't valid TOML: .*line 1"),
         (b"#" * (1024 * 1024 + 1), "larger than 1048576 bytes"),
     ],
