@@ -178,12 +178,8 @@ def _time(microseconds: int, has_zone: bool) -> str:
         moment = _EPOCH + timedelta(microseconds=microseconds)
     except OverflowError:
         return f"{microseconds} us since 1970"
-    text = moment.strftime("%Y-%m-%dT%H:%M:%S")
-    if moment.year < 1000:
-        text = f"{moment.year:04}{text[text.index('-') :]}"
-    fraction = microseconds % 1_000_000
-    if fraction:
-        text += f".{fraction // 1000:03}" if fraction % 1000 == 0 else f".{fraction:06}"
+    precision = "milliseconds" if moment.microsecond and not moment.microsecond % 1000 else "auto"
+    text = moment.replace(tzinfo=None).isoformat(timespec=precision)
     return f"{text}Z" if has_zone else text
 
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Container, Iterable
+from urllib.parse import urlsplit
 
 import msgspec
 from msgspec.structs import replace
@@ -109,7 +110,7 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, Rete
         service, key, handler = parse_handler_path(to.removeprefix(HANDLER_PREFIX), catalogue)
     else:
         service, key, handler = SERVICE, name, HANDLER
-        if "@" in check_http_url(to).partition("://")[2].partition("/")[0]:
+        if "@" in urlsplit(check_http_url(to)).netloc:
             raise ValueError(
                 "to: the URL must not contain a user or password: sign events with a secret instead"
             )

@@ -6,6 +6,7 @@ causes a warning, because newer Restate clients may send fields that this server
 exception is a likely misspelling of a field that protects data or access, which is always rejected.
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from functools import cache
@@ -32,7 +33,6 @@ _OWN = "/perdure/"
 _DRY_RUN = "dry_run"
 _SAFEGUARDS = (_DRY_RUN, "public", "version")
 _SIMILARITY_MIN = 0.8
-_BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class _Unread(NamedTuple):
@@ -61,7 +61,7 @@ def check_fields(route: Route[Any], body: bytes) -> list[str]:
     shown = [_shape(each.body) for each in route.successes if route.method == "PUT"]
     read_only = {name for each in shown for name in _fields(each)}
     warnings = []
-    for unread in _find_unread(Raw(body.removeprefix(_BYTE_ORDER_MARK)), shape, ""):
+    for unread in _find_unread(Raw(body.removeprefix(BOM_UTF8)), shape, ""):
         if not unread.prefix and unread.name in read_only:
             warnings.append(f"the read-only field `{unread.name}` is ignored")
         elif is_strict and not unread.prefix:
