@@ -111,10 +111,10 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     loop_lag_ms: int = 0
     is_disk_unfit: bool = False
     replicas: tuple[ReplicaReport, ...] = ()
-    # The highest apply version that the node supports (see engine/DESIGN.md). Releases that omit it
-    # support version 1.
+    # The highest apply version that the node supports (see engine/DESIGN.md). It is 1 until the
+    # node has reported.
     apply_version: int = 1
-    # The sender's wall clock, or 0 if its release doesn't report it.
+    # The sender's wall clock, or 0 until it has reported.
     clock_ms: int = 0
     # The event loop's CPU usage in percent of a core, or 0 if the release doesn't report it.
     busy_percent: int = 0

@@ -273,22 +273,6 @@ def serve_storage(node: NodeMeta) -> NodeMeta:
     return _to_storage(node, StorageState.READ_WRITE)
 
 
-def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
-    """Returns a node's register with ``host`` and ``leader_zones`` restored from ``published``.
-
-    Release 0.5.0 doesn't know these fields, so it drops them when it edits another node's register.
-    ``published`` is the value that the node wrote at startup. Returns None if there is nothing to
-    restore.
-    """
-    is_same_run = node.incarnation == published.incarnation
-    if not is_same_run or node.is_removed or node.host or node.leader_zones:
-        return None
-    restored = msgspec.structs.replace(
-        node, host=published.host, leader_zones=published.leader_zones
-    )
-    return restored if restored != node else None
-
-
 def resume(node: NodeMeta) -> NodeMeta:
     """Returns the node's metadata, updated to let lost or disabled storage be used again.
 

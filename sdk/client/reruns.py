@@ -9,8 +9,6 @@ import msgspec
 from perdure.sdk.mistakes import log_warning
 from perdure.web.buffered_response import WholeResponse
 
-# How a node, or the leader to which it forwards a request, reports a route that it lacks.
-
 
 class _Admin(Protocol):
     def fetch(

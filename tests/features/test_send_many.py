@@ -238,7 +238,7 @@ def test_the_clients_own_retry_skips_nothing(client: SyncClient, caplog) -> None
     assert "skipped" not in caplog.text
 
 
-def test_an_older_server_gets_single_sends(client: SyncClient, paths, caplog) -> None:
+def test_server_without_bulk_sends_gets_single_sends(client: SyncClient, paths, caplog) -> None:
     keyed = client.using(idempotency_key="old", scope="acme")
     with patch.object(routes, "SEND_MANY", "unknown"):
         before = keyed.send_many(measure, ["a", "bb"])

@@ -1,14 +1,9 @@
 """What a bulk retry decides for each invocation, in which order, and how it treats older nodes."""
 
-import asyncio
-
 import pytest
-from tests.admin.api.remote_partitions import node, row
 
 from perdure.admin.api.reruns.retry_decision import Decision, Facts, decide
 from perdure.admin.api.reruns.retry_order import RetryPosition, split_into_rounds
-from perdure.admin.api.reruns.verdicts import RetryOptions, submit
-from perdure.core.errors import NotImplementedHere
 
 ALL = ("handled", "superseded", "unverified")
 
@@ -58,14 +53,3 @@ def test_decision(facts, include, expected):
 def test_rounds(positions, rounds):
     found = split_into_rounds([RetryPosition(*each) for each in positions])
     assert ["".join(each.id for each in round) for round in found] == rounds
-
-
-def test_dry_run_never_reaches_a_route_that_an_older_leader_knows():
-    paths = []
-
-    def answer(request):
-        paths.append(request.target)
-        raise NotImplementedHere("retry when all nodes are upgraded")
-
-    (verdict,) = asyncio.run(submit(node(answer), [row(1, 1)["id"]], RetryOptions(dry_run=True)))
-    assert paths == ["/internal/retries"] and "upgraded" in verdict.error

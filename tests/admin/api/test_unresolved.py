@@ -26,7 +26,7 @@ def listing(**query: str) -> Request:
     )  # fmt: skip
 
 
-def test_older_node_is_asked_for_a_superset_of_a_group() -> None:
+def test_other_node_is_asked_for_a_superset_of_a_group() -> None:
     group = group_of(msgspec.convert(row("lost 1"), Invocation))
     request = listing(result="unresolved", error=group)
     criteria = filter_of(request, 0)

@@ -266,17 +266,6 @@ def test_unreadable_state_is_reported_until_it_is_replaced(node: Node, broken: s
         assert await node.problems() == []
 
 
-def test_report_mentions_what_an_older_worker_leaves_out(node: Node) -> None:
-    node.knows_surveys = False
-
-    @node.play
-    async def _() -> None:
-        await node.send("Cart/alice/write")
-        await node.release("field")
-        report = await node.report()
-        assert report["state"] == "done" and "renamed fields" in report["reason"]
-
-
 def test_schedule_is_reported_until_it_is_deleted(node: Node) -> None:
     @node.play
     async def _() -> None:

@@ -1,17 +1,13 @@
 """Control planes over gRPC in real time, and in virtual time. tests/simulation has more cases."""
 
 import asyncio
-from functools import partial
 
 import pytest
 import uvloop
-from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import SECRET
-from tests.simulation.harness.leadership.leadership_scenarios import play
 from tests.simulation.harness.leadership.simulated_leadership import SimulatedLeadership
 from tests.support.ports import free_port
 
-from perdure.cluster.protocol.membership import WorkerState
 from perdure.cluster.transport.certificates import make_certificates
 from perdure.cluster.transport.grpc_network import GrpcNetwork
 from perdure.core.clock import SystemClock
@@ -46,24 +42,6 @@ def test_takeover_and_hand_over_on_loopback() -> None:
         await world.end()
 
     uvloop.run(main())
-
-
-def test_node_restores_the_fields_that_an_older_release_drops() -> None:
-    async def scenario(world: SimulatedLeadership) -> None:
-        old, new, _ = world.nodes
-        await new.stop()
-        new.machine, new.leader_zones = "rack", ("a", "b")
-        await new.start()
-        assert old.life is not None and new.life is not None
-        membership, node = old.life.plane.membership, new.life.joined.node
-        await membership.edit_node(
-            node, partial(replace, worker=WorkerState.DRAINING, host="", leader_zones=())
-        )
-        await world.until(lambda: membership.nodes[node].host == "rack", 10)
-        assert membership.nodes[node].leader_zones == ("a", "b")
-        assert membership.nodes[node].worker is not WorkerState.ACTIVE
-
-    play(scenario, partitions=1)
 
 
 def _all_follow(world: SimulatedLeadership) -> bool:

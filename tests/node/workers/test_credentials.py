@@ -87,7 +87,7 @@ def test_new_key_with_the_same_name_does_not_keep_a_worker_connected():
         worker.check(None)
 
 
-def test_worker_relayed_by_an_older_node_is_checked_by_name():
+def test_worker_without_evidence_is_checked_by_name():
     ingress = Ingress(Access(keys=KEYS))
     worker = WorkerCredentials(ingress.gate, WORKER, ["Shop"])
     worker.check(None)

@@ -3,7 +3,7 @@
 import { useRef, useState } from "../vendor/libraries.js";
 import { ACTIONS, overrideFor } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
-import { ApiError, get, patch, path } from "./api.js";
+import { get, patch, path } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html, lazy } from "./html.js";
 import { address } from "./place.js";
@@ -11,8 +11,6 @@ import { may, session } from "./session.js";
 
 const Bulk = lazy(() => import("./bulk.js"), "Bulk");
 const JOB_POLL_MS = 300;
-// How a node, or the leader to which it forwards a request, reports a route that it lacks.
-const NO_ROUTE = [404, 501];
 
 /** @typedef {import("../lib/actions.js").Action} Action */
 /** @typedef {{ text: string, tone: string, link?: string, code?: string, override?: Action | null }} Outcome  `code` is an error code. */
@@ -51,13 +49,8 @@ export function Actions({ id, names, onDone, isSmall = false, from, failure = ""
 
   /** Returns a rerun's warnings, or throws the error with which it would be refused. @param {Action} action @returns {Promise<string[]>} */
   async function previewRerun(action) {
-    try {
-      const { warnings } = await get(`${path`invocations/${id}/${action.verb}/preview`}?${queryOf(action)}`);
-      return warnings.map((/** @type {{ reason: string }} */ each) => each.reason);
-    } catch (error) {
-      if (error instanceof ApiError && NO_ROUTE.includes(error.status)) return [];
-      throw error;
-    }
+    const { warnings } = await get(`${path`invocations/${id}/${action.verb}/preview`}?${queryOf(action)}`);
+    return warnings.map((/** @type {{ reason: string }} */ each) => each.reason);
   }
 
   /** @param {Action} action @param {unknown} error */
