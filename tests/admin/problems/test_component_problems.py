@@ -37,7 +37,6 @@ _TEXT = {"content-type": "text/plain"}
 _WITHOUT = {
     "bootstrap": "a node that doesn't start says why",
     "builtin": "its services are those of other parts",
-    "cli": "commands",
     "config": "a wrong setting ends the start",
     "ingress": "it answers, or the node is down",
     "partition": "partition_problems",

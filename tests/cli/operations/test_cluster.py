@@ -17,7 +17,10 @@ def test_status_shows_problems_first(terminal: Terminal, admin: FakeAdminServer)
     seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD), part=partition(None))
     document = to_document(merged_status(seen, {}))
     admin.documents["GET", "/perdure/cluster"] = (200, document)
-    admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
+    admin.documents["GET", "/perdure/disk"] = (
+        200,
+        {"free_bytes": 2**30, "reserve_bytes": 2**26, "is_full": False},
+    )
     done = terminal.type("cluster", "status", "--admin-url", admin.url)
     assert done.code == exit_codes.FAILED  # there is a critical problem
     out = done.out

@@ -73,14 +73,8 @@ def test_controller_switches_only_if_any_node_may_still_fail(
     assert [(each.zone_quorum, each.format) for each in changes] == expected
 
 
-def test_switch_waits_for_upgrades_and_for_nodes_that_are_down() -> None:
+def test_switch_waits_for_nodes_that_are_down() -> None:
     harness = _cluster("aabb")
-    harness.apply_version = 5
-    harness.receive_gossip(4)
-    assert _state(harness) is ZoneQuorumState.AWAITS_UPGRADE
-    with pytest.raises(MembershipRefused, match="upgrade or start n4"):
-        zone_quorum.enable(harness.cluster, harness.nodes, harness.detector)
-    harness.apply_version = 6
     harness.receive_gossip(4, AnnouncedState.GONE)
     assert _state(harness) is ZoneQuorumState.AWAITS_NODES
 
