@@ -259,6 +259,15 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(
                 findings=MaintenanceResults(
+                    handlers=HandlerFindings({"Cart": 0}, outdated={"Cart": "perdure-sdk/0.12.9"})
+                )
+            ),
+            1,
+            "node-1 refuses the workers for Cart, which run perdure-sdk/0.12.9",
+        ),
+        (
+            cluster(
+                findings=MaintenanceResults(
                     handlers=HandlerFindings(
                         incompatibilities=(Incompatibility("Shop/buy", "now timer", "inv_1", 3),)
                     )
