@@ -23,7 +23,7 @@ from tests.system.containers.nodes import perdure, wait_updated
 from tests.system.containers.pods import STORE_KEYS, STORE_SETTINGS
 from tests.system.containers.programs import IMAGE, IMAGE_WITHOUT_COMMAND, finish_purchase
 from tests.system.containers.recipe import read_commands
-from tests.system.process.previous_release import RELEASE_COMMITS
+from tests.system.process.previous_release import PREVIOUS_RELEASE, RELEASE_COMMITS
 from tools.repository import ROOT
 
 _CHART = ROOT / "deploy" / "chart"
@@ -56,7 +56,7 @@ def build_readme_image() -> str:
 def run_chart(folder: Path) -> None:
     """Replaces the nodes of the manifests by those of the chart, and upgrades them."""
     _follow_readme()
-    _upgrade_earlier_chart(folder)
+    _upgrade_previous_chart(folder)
     reserve_machine(_POOL)
     _install_with_workers()
     _update_workers()
@@ -90,19 +90,17 @@ def _shell(line: str) -> str:
     return run("env", f"--chdir={ROOT}", "sh", "-c", line)
 
 
-def _upgrade_earlier_chart(folder: Path) -> None:
-    say("installing the Helm chart of 0.8.0, and adding a node with kubectl")
+def _upgrade_previous_chart(folder: Path) -> None:
+    say(f"installing the Helm chart of {PREVIOUS_RELEASE}, and adding a node with kubectl")
     archive = folder / "deploy.tar"
-    run("git", "-C", ROOT, "archive", "--output", archive, RELEASE_COMMITS["0.8.0"], "deploy")
+    commit = RELEASE_COMMITS[PREVIOUS_RELEASE]
+    run("git", "-C", ROOT, "archive", "--output", archive, commit, "deploy")
     run("tar", "--extract", "--file", archive, "--directory", folder)
     _install(folder / "deploy" / "chart", _use_s3(), f"image.repository={IMAGE}")
     kubectl("scale", "statefulset/perdure", "--replicas=4")
     wait_updated()
     say("upgrading the chart and the image")
     with nodes.calls("Shop"):
-        # This option also reuses the earlier chart's default of three replicas.
-        with pytest.raises(RuntimeError, match="Upgrade with replicas=4"):
-            _helm("upgrade", _CHART, "--reuse-values", "--set=image.tag=2")
         _upgrade("image.tag=2")
     _check_members(4)
 

@@ -66,8 +66,6 @@ def _overlaps(history: History) -> Iterator[tuple[str, Execution, Execution]]:
 
 def _exception(history: History, first: Execution, second: Execution) -> str | None:
     """Returns the case under "Restarts and failures" that lets ``second`` overtake ``first``."""
-    if first.is_old or second.start <= history.old_until:
-        return "release 0.5.0"
     if _abandoned_at(first) <= second.start:
         return "abandoned"
     is_killed = any(job.name == first.job and job.ending == "kill" for job in history.jobs)
@@ -108,7 +106,7 @@ def _over_capacity(history: History) -> Iterator[str]:
     for execution in sorted(history.executions, key=lambda each: each.start):
         ends = [end for end in running[execution.worker] if end > execution.start]
         running[execution.worker] = [*ends, min(execution.end, _abandoned_at(execution))]
-        if len(ends) >= CONCURRENCY and not execution.is_old:
+        if len(ends) >= CONCURRENCY:
             yield f"a worker exceeded its capacity: {execution} joined {len(ends)} other steps"
 
 

@@ -159,7 +159,6 @@ async def _upgrade_nodes(run: WorkersRun, dice: random.Random) -> None:
             node.environment["PYTHONPATH"] = NEW_RELEASE
             await restart_node(run, dice, node)
             await run.wait_healed()
-    run.history.old_until = time.monotonic()
 
 
 async def _upgrade_host(run: WorkersRun, dice: random.Random, host: Container) -> None:

@@ -32,8 +32,6 @@ class Execution:
     """Its last sign of life. An execution that was killed may have run a little longer."""
     key: str = ""
     kind: str = "thread"
-    is_old: bool = False
-    """Whether its worker runs release 0.5.0."""
     stop: float | None = None
     """Its last heartbeat before it was told to stop."""
     is_complete: bool = False
@@ -70,14 +68,13 @@ class Census:
 
 @dataclass(slots=True)
 class History:
-    """``statuses``: of finished jobs. ``old_until``: when the last node left 0.5.0."""
+    """``statuses``: of finished jobs."""
 
     jobs: list[Job] = field(default_factory=list[Job])
     statuses: dict[str, int] = field(default_factory=dict[str, int])
     executions: list[Execution] = field(default_factory=list[Execution])
     faults: list[Fault] = field(default_factory=list[Fault])
     censuses: list[Census] = field(default_factory=list[Census])
-    old_until: float = 0.0
 
 
 def parse_executions(lines: Iterable[str]) -> list[Execution]:

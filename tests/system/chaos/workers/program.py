@@ -1,6 +1,6 @@
 """Sagas of long steps that log every start, every end, and a heartbeat in between.
 
-Each worker host runs a copy of this file, also with release 0.5.0, so it imports no test modules.
+Each worker host runs a copy of this file, on either release, so it imports no test modules.
 """
 
 import asyncio
@@ -23,7 +23,6 @@ from perdure import Object, Retry, Saga, Service, TerminalError, handler, step
 STOP_GRACE_SECONDS = 4.0
 TIMEOUT_SECONDS = 3.0
 _BEAT_SECONDS = 0.2
-_IS_OLD = not hasattr(perdure, "current_step")
 
 jobs = Service("Jobs")
 
@@ -70,7 +69,7 @@ class Recorder:
         self._linger = work.linger
         self._ends_at = time.monotonic() + work.seconds
         self.is_stopping = False
-        is_child = work.kind == "process" and not _IS_OLD
+        is_child = work.kind == "process"
         process, parent = identify(os.getpid()), identify(_find_owner())
         self.log(
             "start",
@@ -79,7 +78,6 @@ class Recorder:
             step=work.name,
             kind=work.kind,
             worker=parent if is_child else process,
-            is_old=_IS_OLD,
             parents={process: parent, **parents},
         )
 
@@ -108,9 +106,6 @@ class Recorder:
 @contextmanager
 def _subprocess(*, is_left_running: bool) -> Iterator[dict[str, str]]:
     """Stands in for a tool such as ffmpeg. Yields its name, mapped to that of this process."""
-    if _IS_OLD:  # that release leaves it behind
-        yield {}
-        return
     tool = subprocess.Popen(["sleep", "600"])
     try:
         yield {identify(tool.pid): identify(os.getpid())}
@@ -135,7 +130,7 @@ def _run_sync(job: Job, work: Work) -> None:
         recorder = Recorder(job, work, parents)
         while recorder.beat():
             try:
-                if _IS_OLD or recorder.is_stopping:
+                if recorder.is_stopping:
                     time.sleep(_BEAT_SECONDS)
                 else:
                     perdure.current_step().sleep(_BEAT_SECONDS)
@@ -144,9 +139,8 @@ def _run_sync(job: Job, work: Work) -> None:
         recorder.end()
 
 
-_PATIENT: dict[str, Any] = {} if _IS_OLD else {"stop_grace": STOP_GRACE_SECONDS}
+_PATIENT: dict[str, Any] = {"stop_grace": STOP_GRACE_SECONDS}
 _HASTY: dict[str, Any] = {**_PATIENT, "timeout": TIMEOUT_SECONDS, "retry": Retry(tries=2)}
-_PROCESS: dict[str, Any] = {} if _IS_OLD else {"process": True}
 
 
 @step(**_PATIENT)
@@ -169,12 +163,12 @@ def in_thread_with_timeout(job: Job, work: Work) -> None:
     _run_sync(job, work)
 
 
-@step(**_PATIENT, **_PROCESS)
+@step(**_PATIENT, process=True)
 def in_process(job: Job, work: Work) -> None:
     _run_sync(job, work)
 
 
-@step(**_HASTY, **_PROCESS)
+@step(**_HASTY, process=True)
 def in_process_with_timeout(job: Job, work: Work) -> None:
     _run_sync(job, work)
 

@@ -23,10 +23,10 @@ from tests.system.chaos.workers.program import STOP_GRACE_SECONDS, Job, Work
 from tests.system.namespaces.compose import Service, read_services
 from tests.system.namespaces.links import Link
 from tests.system.namespaces.machine import IMAGES, Container, Machine
+from tests.system.process.previous_release import PREVIOUS_RELEASE, RELEASE_COMMITS
 from tools.repository import ROOT
 
 NEW_RELEASE = str(ROOT / "src")
-_OLD_COMMIT = "369d2893"  # release 0.5.0
 PROGRAM = "jobs.py"
 _HOSTS = ("worker-1", "worker-2", "worker-3")
 _NODES = "nodes"  # a name for the addresses of all nodes
@@ -44,12 +44,12 @@ _SETTINGS = {
 
 
 class WorkersRun(ClusterView):
-    """The state of a run. ``is_old``: nodes and workers start with release 0.5.0."""
+    """The state of a run. ``is_old``: nodes and workers start with the previous release."""
 
     def __init__(self, folder: Path, seed: int, *, is_old: bool) -> None:
         self.folder = folder
         self.seed = seed
-        self.history = History(old_until=float("inf") if is_old else 0.0)
+        self.history = History()
         self._log = folder / "steps.jsonl"
         self._log.touch()
         release = str(_extract_release(folder / "release")) if is_old else NEW_RELEASE
@@ -209,8 +209,9 @@ def _node(service: Service) -> Service:
 
 
 def _extract_release(folder: Path) -> Path:
-    """Returns the folder to put on ``PYTHONPATH`` to run the old release."""
+    """Returns the folder to put on ``PYTHONPATH`` to run the previous release."""
     folder.mkdir()
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", _OLD_COMMIT])
+    commit = RELEASE_COMMITS[PREVIOUS_RELEASE]
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
     subprocess.run(["tar", "--extract", "--directory", folder], input=archive, check=True)
     return folder / "src"

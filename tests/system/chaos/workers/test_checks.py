@@ -44,7 +44,6 @@ def test_step_may_not_start_after_its_compensation() -> None:
 @pytest.mark.parametrize(
     ("first", "fault", "reason"),
     [
-        (_ran(10, 60, is_old=True), None, "release 0.5.0"),
         (_ran(10, 60, stop=45), None, "abandoned"),
         (_ran(10, 60, stop=47), None, None),
         (_ran(10, 60, stop=45, kind="process"), None, None),
@@ -66,12 +65,6 @@ def test_exceptions_are_narrow(first: Execution, fault: Fault | None, reason: st
     verdict = check(History(executions=[first, second], faults=[fault] if fault else []))
     assert [*verdict.allowed] == ([reason] if reason else [])
     assert len(verdict.violations) == (0 if reason else 1)
-
-
-def test_old_nodes_excuse_overlaps_only_until_their_upgrade() -> None:
-    executions = [_ran(10, 60), _ran(50, 80)]
-    assert _problems(History(executions=executions, old_until=51)) == []
-    assert _problems(History(executions=executions, old_until=49)) != []
 
 
 @pytest.mark.parametrize(("failover", "is_allowed"), [(48.5, True), (40, False)])
