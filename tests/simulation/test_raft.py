@@ -41,11 +41,10 @@ def test_members_survive_random_faults(batch: range) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_mixed", [False, True])
-def test_majority_commits_while_links_stay_broken(is_mixed: bool) -> None:
+def test_majority_commits_while_links_stay_broken() -> None:
     for seed in seeds.chosen(16):
         with seeds.repeatable(seed):
-            run_with_broken_links(seed, is_mixed=is_mixed)
+            run_with_broken_links(seed)
 
 
 def test_seed_is_reproducible() -> None:

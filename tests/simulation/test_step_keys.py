@@ -305,6 +305,13 @@ def test_run_that_reads_a_late_clock_gets_new_keys(hop: str) -> None:
     simulate(0, [hop, "clock"], story)
 
 
+def _register_with_old_sdk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets the node store a deployment with an old SDK, as an earlier release did."""
+    monkeypatch.setattr(connecting, "SERVER", OLD_SDK)
+    for module in ("runtime.service_registration", "ingress.connect"):
+        monkeypatch.setattr(f"perdure.node.{module}.LIVE_VERSION_MIN", 1)
+
+
 @pytest.mark.parametrize("hop", ["call", "continue"])
 def test_rollback_of_the_code_keeps_keys(hop: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(node: RestorableNode, order: Any) -> None:
@@ -316,10 +323,10 @@ def test_rollback_of_the_code_keeps_keys(hop: str, monkeypatch: pytest.MonkeyPat
         await asyncio.sleep(5)
         await order.signal("start", "")
         first = await node.take_key()
-        await node.deploy(app, "old")  # its deployment still names the SDK that registered it
+        await node.deploy(app, "old")
         assert await node.take_key() == first
 
-    monkeypatch.setattr(connecting, "SERVER", OLD_SDK)
+    _register_with_old_sdk(monkeypatch)
     simulate(0, [hop, "outage"], story)
 
 
@@ -331,5 +338,5 @@ def test_deployment_that_may_have_old_workers_gets_fresh_seeds(
         await node.restore()
         assert await node.play(order, 1) != first
 
-    monkeypatch.setattr(connecting, "SERVER", OLD_SDK)
+    _register_with_old_sdk(monkeypatch)
     simulate(0, ["continue"], story)

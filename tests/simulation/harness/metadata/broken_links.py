@@ -13,11 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from itertools import combinations
 
-from tests.simulation.harness.metadata.raft_members import (
-    TIMING,
-    HardenedMachine,
-    MachineWithoutPreVote,
-)
+from tests.simulation.harness.metadata.raft_members import TIMING, HardenedMachine
 from tests.simulation.harness.metadata.simulated_raft import Machine, Plan, SimulatedRaft, Violation
 
 from perdure.cluster.metadata.raft.member import Sizes
@@ -30,23 +26,17 @@ _PHASE_S = 25.0
 _PAUSE_MAX_S = TIMING.leader_fallback + 4 * TIMING.election_max
 
 
-def run_with_broken_links(seed: int, *, is_mixed: bool = False) -> float:
-    """Runs one seed, and returns the longest time without a commit, in seconds.
-
-    With ``is_mixed``, some members lack pre-vote, so the leader is allowed to change.
-    """
+def run_with_broken_links(seed: int) -> float:
+    """Runs one seed, and returns the longest time without a commit, in seconds."""
     dice = random.Random(seed)
     storages = {node: f"storage {node}" for node in range(1, dice.choice((3, 5)) + 1)}
-    older = dice.sample(sorted(storages), dice.randrange(1, len(storages))) if is_mixed else []
     sizes = Sizes(journal_bytes=32_768, entries_kept=40)
     machines: dict[int, Machine] = {}
     for node in storages:
-        kind = MachineWithoutPreVote if node in older else HardenedMachine
-        machines[node] = kind(MemberIdentity("cluster", node, storages), dice, sizes)
+        machines[node] = HardenedMachine(MemberIdentity("cluster", node, storages), dice, sizes)
     world = _BrokenLinks(seed, machines, replace(Plan.drawn(dice), steps=1_500))
     world.run()
-    if not is_mixed:
-        world.check_leader_stays()
+    world.check_leader_stays()
     return world.longest_pause_s
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-import msgspec
 from tests.simulation.harness.environment.disk import SimDisk
 from tests.simulation.harness.environment.ports import SimEntropy
 from tests.simulation.harness.metadata.simulated_raft import Machine, Member, Plan, SimulatedRaft
@@ -26,7 +25,6 @@ from perdure.cluster.metadata.raft.member import (
     Timing,
     load_library,
 )
-from perdure.cluster.metadata.raft.messages import PeerMessage
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.state_machine import (
     Applied,
@@ -93,8 +91,6 @@ class _HardenedMember(RaftMember):
 class HardenedMachine:
     """A disk with the storage of a member."""
 
-    member_type = _HardenedMember
-
     def __init__(self, identity: MemberIdentity, dice: random.Random, sizes: Sizes) -> None:
         self.identity = identity
         self._sizes = sizes
@@ -110,32 +106,9 @@ class HardenedMachine:
             clock=world.clock,
             entropy=self.entropy,
         )
-        member = self.member_type(self.identity, ports, TIMING, self._sizes)
+        member = _HardenedMember(self.identity, ports, TIMING, self._sizes)
         _watch(world, node, member.state, member.applied_index)
         return member
-
-
-class _MemberWithoutPreVote(_HardenedMember):
-    """Behaves like release 0.7.0, which neither sends nor understands pre-votes."""
-
-    def __init__(self, identity: MemberIdentity, ports: MemberPorts, *options: Any) -> None:
-        def send_frame(peer: int, frame: bytes) -> None:
-            fields = msgspec.msgpack.decode(frame)[:6]  # drops ``Hello.has_pre_vote``
-            ports.send_frame(peer, msgspec.msgpack.encode(fields))
-
-        super().__init__(identity, msgspec.structs.replace(ports, send_frame=send_frame), *options)
-        del self._core._SyncObj__connectedToAnyone
-
-    def _schedule_election(self, now: float) -> None:
-        """Leaves the election timer to the library."""
-
-    def on_message(self, peer: int, message: PeerMessage) -> None:
-        assert message.__struct_config__.tag <= 9, f"release 0.7.0 can't decode {message}"
-        self._pass_to_library(peer, message)
-
-
-class MachineWithoutPreVote(HardenedMachine):
-    member_type = _MemberWithoutPreVote
 
 
 def _watch(
