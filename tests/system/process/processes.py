@@ -7,6 +7,7 @@ from tests.support.child_process import ManagedProcess
 from tests.support.ports import free_port
 
 # Exit codes of the command.
+EXIT_FAILED = 1
 EXIT_CONFIGURATION = 3
 EXIT_START = 4
 

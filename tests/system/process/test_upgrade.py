@@ -57,15 +57,17 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
     flags = ("--set", f"snapshots.destination=file://{bucket}", "--set", "retry.interval-max=1s")
     server = ServerProcess(tmp_path, flags=flags)
     server.base_dir.mkdir()
+    # A split drops the increments after the set. These come only from restarts of the idle node.
+    loss = ["--accept-data-loss"] if kind == "split" else []
     if kind == "split":
         old, bucket = bucket, tmp_path / "split"
-        where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
+        where = ("--destination", f"file://{old}", "--to", f"file://{bucket}", *loss)
         perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
     if kind == "held":
         server.environment["PERDURE_HOLD_UPGRADE"] = "true"
         kind = "node"
     if kind not in ("node", "cluster"):  # the restored node takes over the old destination
-        folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
+        folder = ("--base-dir", str(server.base_dir), "--node-name", "n1", *loss)
         perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags[:2])
         # Such sets don't say which ports were open, so both are closed.
         settings = ("ingress.access=open", "admin.access=open")

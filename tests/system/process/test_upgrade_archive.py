@@ -32,6 +32,15 @@ async def _fail(cluster: Cluster, keys: list[str]) -> None:
         assert response.status == 500, response
 
 
+async def _replace(cluster: Cluster, keys: list[str]) -> None:
+    """Reuses the keys of archived failures, which must stay listed beside the new ones."""
+    count = len(await _list(cluster)) + len(keys)
+    await _fail(cluster, keys)
+    rows = await _list(cluster)
+    assert len(rows) == count
+    assert sum("rerun_as" in row for row in rows) == count - len(_KEYS)
+
+
 async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) -> None:
     first = cluster.nodes[0]
 
@@ -49,9 +58,7 @@ async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) ->
     await _fail(cluster, _KEYS)
     await until(lambda: _list(cluster), lambda rows: all(row.get("is_archived") for row in rows))
     for number, node in enumerate(cluster.nodes):
-        # As long as any replica runs the previous release, a replaced failure is deleted.
-        await _fail(cluster, _KEYS[number::4])
-        assert len(await _list(cluster)) == len(_KEYS)
+        await _replace(cluster, _KEYS[number::4])
         assert await asyncio.to_thread(node.terminate) == 0
         node.command = [*CURRENT, *node.command[len(old) :]]
         node.start()
@@ -59,9 +66,7 @@ async def _upgrade(cluster: Cluster, old: tuple[str, ...], service_port: int) ->
         await cluster.wait_balanced()
         await run("log", "verify")
     await until(is_upgraded)
-    await _fail(cluster, last := _KEYS[3::4])
-    rows = await _list(cluster)
-    assert len(rows) - len(_KEYS) == sum("rerun_as" in row for row in rows) == len(last)
+    await _replace(cluster, _KEYS[3::4])
     await run("log", "verify")
 
 

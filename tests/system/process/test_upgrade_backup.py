@@ -1,7 +1,7 @@
 """A single node's backup survives a held upgrade, a restart and a rollback.
 
-The earlier release doesn't know about resumed chains. If the held release had resumed one, the
-earlier release would take the node for an old copy, and stop backing it up.
+The node resumes its chain of increments at each start, so both releases must be able to continue a
+chain that the other has written.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from tests.support.command_line import run_perdure
 from tests.support.server_process import ServerProcess
 from tests.system.process.backups import wait_backed_up
 from tests.system.process.previous_release import CURRENT
-from tests.system.process.previous_release import older as older
+from tests.system.process.previous_release import previous as previous
 
 pytestmark = pytest.mark.long
 
@@ -40,10 +40,10 @@ def _start(node: ServerProcess, release: Sequence[str], *, holds: bool = False) 
     asyncio.run(node.wait_for_service("Cart"))
 
 
-def test_rollback_after_a_restart_still_backs_up(tmp_path: Path, older: tuple[str, ...]) -> None:
+def test_rollback_after_a_restart_still_backs_up(tmp_path: Path, previous: tuple[str, ...]) -> None:
     (program := tmp_path / "cart.py").write_text(_PROGRAM)
     settings = {"PERDURE_SNAPSHOTS__DESTINATION": (tmp_path / "snapshots").as_uri()}
-    runs = {"before": older, "upgraded": CURRENT, "restarted": CURRENT, "rolled back": older}
+    runs = {"before": previous, "upgraded": CURRENT, "restarted": CURRENT, "rolled back": previous}
     flags = [str(program), "--processes", "1"]
     with closing(ServerProcess(tmp_path, flags=flags, settings=settings)) as node:
         for name, release in runs.items():
@@ -56,8 +56,8 @@ def test_rollback_after_a_restart_still_backs_up(tmp_path: Path, older: tuple[st
         shutil.rmtree(node.base_dir)
         target = ("--base-dir", str(node.base_dir), "--node-name", node.node_name)
         restore = run_perdure(
-            "snapshots", "restore", *target, "--json", command=older, environment=settings
+            "snapshots", "restore", *target, "--json", command=previous, environment=settings
         )
         assert json.loads(restore.stdout)["is_final"]
-        _start(node, older)
+        _start(node, previous)
         assert node.call("Cart/ann/add", "restored") == [*runs, "restored"]

@@ -55,11 +55,8 @@ class Upgrade:
             await self._fail(group)
         for stage in range(len(nodes) + 1):
             warned = [await self._retry(f"s{stage}n{n}", stage, n) for n in range(len(nodes))]
-            # Only an upgraded node reports the warning, and only for an upgraded node's partitions.
-            assert not any(warned[stage:])
-            if stage == len(nodes):
-                assert warned == [2 * _ORDERS] * len(nodes)
-            else:
+            assert warned == [2 * _ORDERS] * len(nodes)
+            if stage < len(nodes):
                 await self._upgrade(stage)
                 await self._command(nodes[stage], CURRENT, "log", "verify")
         for hold in self._folder.glob("hold-*"):
