@@ -11,7 +11,7 @@ from tests.simulation.harness.environment.loop import SimLoop, run
 
 from perdure.core.errors import SnapshotForeign
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.snapshots.destination.replacement_check import GetLastWork, Replacement
+from perdure.node.snapshots.destination.replacement_check import Replacement
 from perdure.node.upkeep.scrubber import schedule_scrub
 
 pytestmark = pytest.mark.slow
@@ -130,15 +130,11 @@ def test_node_without_the_store_starts_but_does_not_revive_the_cluster() -> None
     play(story)
 
 
-@pytest.mark.parametrize("are_peers_older", [False, True])
-def test_restarted_node_joins_an_idle_cluster(are_peers_older) -> None:
+def test_restarted_node_joins_an_idle_cluster() -> None:
     async def story(site: Site) -> None:
         await site.take_over()
         for machine in site.machines:
             await machine.end("power")
-            if are_peers_older:
-                for life in site.lives():
-                    life.fabric._handlers.messages.pop(GetLastWork, None)
             assert await starts(machine)
             await site.wait_for_leaders()
             await asyncio.sleep(10)

@@ -158,3 +158,22 @@ async def _invocations(port: int) -> dict[str, dict[str, Any]]:
     rows = response.json()["invocations"]
     rows.sort(key=lambda row: (row["status"] != "completed", not row.get("rerun_as")))
     return {row["target"]: row for row in rows}
+
+
+def test_restored_node_that_refuses_a_hold_leaves_the_backup_alone(tmp_path: Path) -> None:
+    with tarfile.open(Path(__file__).parent / "data" / "0.12.0.tar.xz") as found:
+        found.extraction_filter = getattr(tarfile, "data_filter", None)  # not in Debian's 3.11
+        found.extractall(tmp_path / "old")
+    bucket = tmp_path / "old" / "chain"
+    flags = ("--set", f"snapshots.destination=file://{bucket}")
+    server = ServerProcess(tmp_path, flags=flags, settings={"PERDURE_HOLD_UPGRADE": "true"})
+    folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
+    perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags)
+    before = sorted(bucket.rglob("*"))
+    try:
+        server.start()
+        assert server.wait_exit() != 0
+    finally:
+        server.close()
+    assert "can't be held" in server.log_path.read_text()
+    assert sorted(bucket.rglob("*")) == before

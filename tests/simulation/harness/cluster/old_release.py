@@ -14,7 +14,6 @@ from tests.engine.command_versions import needed_version
 from perdure.engine.commands.apply_version import (
     ARCHIVED_FAILURES,
     ATTEMPT_HISTORIES,
-    FAILURE_DEPLOYMENTS,
     INVOKED_INDEX,
     RATE_LIMITED_RETRIES,
 )
@@ -34,6 +33,7 @@ from perdure.node.partition import leader
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied
 
+_FAILURE_DEPLOYMENTS = 8  # the version since which a failure names its deployment
 _INVOKED_MAX = 1_000  # more than any seed has
 
 
@@ -80,7 +80,7 @@ def _downgrade(effects: list[Effect], version: int) -> Iterator[Effect]:
                 pass
             case BackOff() if version < RATE_LIMITED_RETRIES:
                 yield replace(effect, needs_start=False)
-            case AttemptFailed(event) if version < FAILURE_DEPLOYMENTS:
+            case AttemptFailed(event) if version < _FAILURE_DEPLOYMENTS:
                 yield AttemptFailed(replace(event, deployment_id=""))
             case Append(call=CallInfo() as call) if version < ARCHIVED_FAILURES:
                 yield replace(effect, call=replace(call, failure_retention_ms=0))

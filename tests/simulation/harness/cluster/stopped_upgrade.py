@@ -41,9 +41,10 @@ from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.core.errors import MetadataUnavailable
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import PartitionId, make_invocation_id
+from perdure.core.releases import PREVIOUS_RELEASE
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Action
-from perdure.engine.commands.apply_version import APPLY_VERSION, LIVE_VERSION_MIN, PREVIOUS_RELEASE
+from perdure.engine.commands.apply_version import APPLY_VERSION, LIVE_VERSION_MIN
 from perdure.engine.commands.commands import Command, Invoke, RaiseApplyVersion
 from perdure.engine.state_machine import _raise_apply_version
 from perdure.engine.tables.invocations import FlowControl
