@@ -74,7 +74,7 @@ def observe_records(new_observer: Callable[[logging.LogRecord, str], None] | Non
 
 def filter_all_handlers() -> None:
     """Adds ``InvocationFilter`` to every existing log handler."""
-    loggers = [logging.getLogger(), *map(logging.getLogger, logging.root.manager.loggerDict)]
+    loggers = [logging.getLogger(), *map(logging.getLogger, [*logging.root.manager.loggerDict])]
     handlers = {handler for each in loggers for handler in each.handlers}
     for handler in (*handlers, logging.lastResort):
         if handler is not None:
