@@ -42,6 +42,16 @@ settings.load_profile("ci" if is_ci() else "local")
 os.environ.setdefault("PYTEST_ADDOPTS", "-p no:langsmith_plugin")
 
 
+class _Loggers(dict):
+    """pytest iterates over all loggers between tests, while a shared node may be creating one."""
+
+    def values(self):
+        return [*super().values()]
+
+
+logging.root.manager.loggerDict = _Loggers(logging.root.manager.loggerDict)
+
+
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.register(parallel)
     parser.addoption(

@@ -324,7 +324,7 @@ def test_export_is_read_in_any_encoding(shop: Shop, tmp_path: Path, encoding: st
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"replay": None}, "without values"),
+        ({"replay": None}, "without its inputs and results"),
         ({"replay": {"error": "no permission"}}, "no permission"),
         ({"replay": {"pages": ["AAAA"]}}, "incomplete or damaged"),
         ({"status": "completed", "journal_length": 0}, "expired"),

@@ -98,10 +98,10 @@ def keys_and_signals(client, style):
         yield observe(client.using(idempotency_key=key).call, style.Counter("b").add, 1)
     first, second = (client.send(style.receive, "a") for _ in range(2))
     yield observe(lambda: first.id == second.id)
-    first.resolve("paid", 5)
+    first.signal("paid", 5)
     yield observe(second.result)
     third = client.send(style.receive, "a")
-    third.reject("paid", "no money")
+    third.reject_signal("paid", "no money")
     yield observe(third.result)
     yield observe(client.using(deadline=0.1).call, style.receive, "late")
 

@@ -66,10 +66,7 @@ def test_names_come_from_declarations_failures_and_recent_invocations(
     assert _find(engine, "ad") == _find(engine, "x" * 2000) == []
 
 
-def test_leader_returns_labels_only_to_a_node_that_asks(
-    engine: Embedded, client: SyncClient
-) -> None:
+def test_leader_returns_the_labels_of_its_partition(engine: Embedded, client: SyncClient) -> None:
     for _ in range(40):  # reaches every partition
         client.call(order, {"customer": "acme"})
-    assert _find(engine, "acme", partition=0, labels="true") == ["customer=acme"]
-    assert _find(engine, "acme", partition=0) == []
+    assert _find(engine, "acme", partition=0) == ["customer=acme"]

@@ -20,7 +20,7 @@ from perdure.cluster.protocol.failure_detector import (
 )
 from perdure.cluster.protocol.leadership import LeadershipCore
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.cluster.protocol.membership import Addresses, ClusterMeta, NodeMeta
+from perdure.cluster.protocol.membership import Addresses, ClusterMeta, NodeMeta, ZoneQuorum
 from perdure.cluster.protocol.message_codec import encode
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
@@ -56,9 +56,8 @@ class Cluster:
         self.detector = FailureDetector(_writer(1), ids)
         for node in ids:
             self._report(node, 1)
-        self.view = View(
-            ClusterMeta(1, "c", "f", partitions, 2, 3), self.nodes, self.partitions, self.detector
-        )
+        cluster = ClusterMeta(2, "c", "f", partitions, 2, 3, zone_quorum=ZoneQuorum.OFF)
+        self.view = View(cluster, self.nodes, self.partitions, self.detector)
 
     def _led(self, members: tuple[NodeId, ...], leader: NodeId) -> PartitionMeta:
         meta = msgspec.structs.replace(segment_chain.empty(), replicas=Replicas(members))
