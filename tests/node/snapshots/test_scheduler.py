@@ -52,10 +52,10 @@ def test_unchanged_partitions_are_not_uploaded() -> None:
 @pytest.mark.long
 def test_sets_are_due_by_records() -> None:
     async def body(harness: SchedulerHarness) -> None:
-        scheduler = await harness.open(SnapshotPolicy(interval_ms=None, records=2))
+        scheduler = await harness.open(SnapshotPolicy(interval_ms=None, records=3))
         running = asyncio.ensure_future(scheduler.run())
         await asyncio.sleep(3600)
-        # The leader's announcement doesn't count, and the apply version takes one record.
+        # The leader's announcement doesn't count, and the apply version takes up to two records.
         assert scheduler.sets == []
         await harness.work()
         await asyncio.sleep(60)

@@ -183,7 +183,7 @@ def test_upgrade_cannot_be_held(
 ) -> None:
     async def check_refused(node: ServerProcess, hold: str) -> None:
         refusal = await _read_refusal(node, CURRENT, hold, EXIT_CONFIGURATION)
-        assert DISTANT_RELEASE in refusal and "hold-upgrade=false" in refusal
+        assert DISTANT_RELEASE in refusal and "PERDURE_HOLD_UPGRADE=false" in refusal
 
     async def start_and_stop(node: ServerProcess, release: Sequence[str], hold: str = "") -> None:
         _start(node, release, hold)
