@@ -243,7 +243,7 @@ def test_server_without_bulk_sends_gets_single_sends(client: SyncClient, paths, 
     with patch.object(routes, "SEND_MANY", "unknown"):
         before = keyed.send_many(measure, ["a", "bb"])
     assert len(paths) == 3
-    assert caplog.text.count("one by one") == caplog.text.count("0.7.0") == 1
+    assert caplog.text.count("one by one") == caplog.text.count("rejected it") == 1
     assert keyed.send_many(measure, ["a", "bb"]) == before
     assert [each.result() for each in before] == [1, 2]
 
