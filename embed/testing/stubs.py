@@ -137,7 +137,7 @@ class Stub:
         self._note_call()
         return self._result
 
-    async def answer(self, *args: Any, **kwargs: Any) -> Any:
+    async def answer(self, /, *args: Any, **kwargs: Any) -> Any:
         self._note_call(*args, *kwargs.values())
         result = await self.repeat(*args, **kwargs)
         if self._lost_left:
@@ -145,7 +145,7 @@ class Stub:
             raise ConnectionError("the response was lost after the step took effect")
         return result
 
-    async def repeat(self, *args: Any, **kwargs: Any) -> Any:
+    async def repeat(self, /, *args: Any, **kwargs: Any) -> Any:
         """Returns the stub's result, without recording a call or simulating a failure.
 
         Replays use this, so that they don't count as extra calls.
