@@ -1,4 +1,4 @@
-"""The private and undocumented names of Django that perdure relies on."""
+"""The private and undocumented names of Django and asgiref that perdure relies on."""
 
 import sys
 from functools import cache
@@ -24,6 +24,12 @@ TRANSACTIONS = Library(
         f"{_CONNECTION}:BaseDatabaseWrapper.run_and_clear_commit_hooks",
         "django.db.transaction#_from_testcase",
     ),
+)
+LOCALS = Library(
+    "asgiref",
+    "3.14.0",
+    ("asgiref.local:_Storage.data", "asgiref.local:_Storage.thread_id"),
+    since=(3, 14),
 )
 TESTS = Library(
     "django",

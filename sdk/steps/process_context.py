@@ -1,4 +1,4 @@
-"""Copies context variables and trace context to the child process of a ``process=True`` step."""
+"""Copies context variables, trace context and Django's locale to a ``process=True`` step."""
 
 import pickle
 import sys
@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from perdure.sdk.runtime import labels, logs, tracing
 from perdure.sdk.source_location import is_users
 from perdure.sdk.steps.current_step import stubbed_in_parent
+from perdure.sdk.steps.django_locale import Locale, activate_locale, read_locale
 
 stubbed = dict[str, object]()
 """The running test's stubs, keyed by the ``qualified_name`` of the object being replaced."""
@@ -20,6 +21,7 @@ class StepContext(NamedTuple):
     variables: list[tuple[str, str, bytes]]  # the module, a global name and the pickled value
     trace_headers: dict[str, str]
     stubbed: tuple[str, ...] = ()
+    locale: Locale | None = None
 
 
 def read_context() -> StepContext:
@@ -29,11 +31,11 @@ def read_context() -> StepContext:
             with suppress(Exception):  # a connection, for example, can't be shared
                 variables.append((module, name, pickle.dumps(values[variable])))
     trace_headers = tracing.read_context() if tracing.is_used() else {}
-    return StepContext(variables, trace_headers, tuple(stubbed))
+    return StepContext(variables, trace_headers, tuple(stubbed), read_locale())
 
 
 def enter_context(step_context: StepContext) -> None:
-    """Restores the worker's context variables and trace context in a step's process.
+    """Restores the worker's context variables, locale and trace context in a step's process.
 
     A variable is skipped if its module isn't imported or its value can't be unpickled. This also
     records which objects a test has stubbed in the worker.
@@ -42,6 +44,8 @@ def enter_context(step_context: StepContext) -> None:
     for module, name, content in step_context.variables:
         with suppress(Exception):
             getattr(sys.modules[module], name).set(pickle.loads(content))
+    if step_context.locale is not None:
+        activate_locale(step_context.locale)
     if step_context.trace_headers:
         tracing.enter_context(step_context.trace_headers)
 

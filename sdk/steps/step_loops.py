@@ -9,6 +9,8 @@ from collections.abc import Coroutine
 from concurrent.futures import Future
 from typing import Any
 
+from perdure.sdk.runtime.asgiref_locals import read_locals, set_locals
+
 step_loops = dict[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop]()
 """Maps a server's event loop to the loop that runs its async steps."""
 
@@ -21,8 +23,10 @@ async def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]
     """
     outcome = Future[tuple[Any, BaseException | None]]()
     tasks = list[asyncio.Task[None]]()
+    values = read_locals()
 
     async def run() -> None:
+        set_locals(values)
         try:
             outcome.set_result((await work, None))
         except BaseException as error:  # bulkhead: the caller raises it

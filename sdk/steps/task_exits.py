@@ -1,4 +1,4 @@
-"""Makes ``sys.exit()`` in one of a step's tasks fail the step, instead of stopping the worker.
+"""Makes ``sys.exit()`` in one of a step's tasks end the step, instead of stopping the worker.
 
 asyncio stops its event loop if ``SystemExit`` escapes from any task. The loop may belong to a web
 server or a test, so the exception has to be caught inside the task. The step is then treated as
@@ -16,6 +16,7 @@ from weakref import WeakSet
 
 _innermost = ContextVar["ExitScope | None"]("exit_scope", default=None)
 _patched_loops = WeakSet[asyncio.AbstractEventLoop]()
+_FROM_TASK = "_perdure_from_task"
 
 
 class ExitScope:
@@ -62,6 +63,7 @@ class ExitScope:
         _innermost.set(self._outer)  # the tasks of a retry don't belong to this scope
         if task is not None and self._has_cancelled:
             task.uncancel()
+        vars(exit)[_FROM_TASK] = True  # an attribute also reaches the worker from a step's process
         context = exit.__context__
         try:
             raise exit
@@ -119,7 +121,7 @@ class _ScopedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
     def _hand_over(self, exit: SystemExit) -> None:
         """Raises ``CancelledError`` if a scope accepts the exit."""
         scope = _find_open(self._scope, asyncio.get_running_loop())
-        if scope is not None and not _is_from_signal_handler(exit):
+        if scope is not None and not is_from_signal_handler(exit):
             scope._on_exit(exit)
             raise asyncio.CancelledError from exit
 
@@ -145,7 +147,12 @@ def _patch_create_task(loop: Any) -> None:
     _patched_loops.add(loop)
 
 
-def _is_from_signal_handler(exit: SystemExit) -> bool:
+def is_from_task(exit: SystemExit) -> bool:
+    """Returns whether an ``ExitScope`` has raised ``exit`` on behalf of one of its tasks."""
+    return _FROM_TASK in vars(exit)
+
+
+def is_from_signal_handler(exit: SystemExit) -> bool:
     """Returns whether a signal handler has raised ``exit`` in the code that it interrupted.
 
     A signal handler is recognized by its arguments, which include its caller's frame. Looking it

@@ -2,6 +2,8 @@
 
 import asyncio
 import copy
+import functools
+import sys
 import threading
 from contextvars import ContextVar
 from typing import Any
@@ -131,3 +133,28 @@ def export(month: str) -> str:
         if faults:
             raise faults.pop()
     return f"{month}.csv"
+
+
+def logged(function):
+    @functools.wraps(function)
+    def call(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return call
+
+
+@task
+@logged
+async def add_when_decorated(a: int, b: int) -> int:
+    await asyncio.sleep(0)
+    return a + b
+
+
+@task
+def run_command() -> None:
+    sys.exit(0)
+
+
+@task
+async def run_command_async():
+    await asyncio.to_thread(sys.exit)

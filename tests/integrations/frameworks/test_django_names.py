@@ -9,7 +9,7 @@ from django.apps import apps
 from tests.support.renamed_names import remove_name
 
 from perdure.core.private_names import IncompatibleLibrary
-from perdure.sdk.steps.django_names import TESTS, TRANSACTIONS, require_test_names
+from perdure.sdk.steps.django_names import LOCALS, TESTS, TRANSACTIONS, require_test_names
 from perdure.sdk.steps.django_tests import is_django_test
 
 pytestmark = pytest.mark.slow
@@ -24,6 +24,14 @@ def test_app_and_once_steps_report_a_missing_name(path, tmp_path):
             apps.get_app_config("perdure").ready()
         with pytest.raises(IncompatibleLibrary, match=f"django {django.__version__}"):
             runpy.run_path(adapter.__file__)
+
+
+@pytest.mark.parametrize("path", LOCALS.names)
+def test_app_reports_a_name_that_asgiref_lacks(path, tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        remove_name(path, patch, tmp_path)
+        with pytest.raises(IncompatibleLibrary, match="asgiref"):
+            apps.get_app_config("perdure").ready()
 
 
 @pytest.mark.parametrize("path", TESTS.names)

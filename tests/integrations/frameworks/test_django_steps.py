@@ -61,6 +61,21 @@ def test_failed_step_leaves_nothing(durable: Durable) -> None:
     assert len(calls) == 2
 
 
+def test_successful_exit_pauses_because_it_has_rolled_back(durable: Durable) -> None:
+    @step(once=transaction.atomic)
+    def book_and_exit() -> None:
+        Order.objects.create(item="tea")
+        raise SystemExit(0)
+
+    @shop.handler
+    async def order_and_exit() -> None:
+        await book_and_exit()
+
+    with pytest.raises(Stuck, match="before its transaction was committed"):
+        _ = durable.run(order_and_exit).result
+    assert not Order.objects.exists()
+
+
 def test_model_as_result_pauses_with_its_line(durable: Durable) -> None:
     @step(once=transaction.atomic)
     def book_row(item: str):  # type: ignore[no-untyped-def]

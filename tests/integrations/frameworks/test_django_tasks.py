@@ -241,6 +241,18 @@ def test_exit_under_gather_fails_the_task() -> None:
     assert [each.exception_class for each in errors] == [SystemExit] * 2
 
 
+@pytest.mark.parametrize("name", ["run_command", "run_command_async"])
+def test_exit_with_status_zero_is_a_success(name: str) -> None:
+    result = finish(getattr(tasks, name).enqueue())
+    assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", None, 1)
+
+
+def test_async_task_may_have_a_plain_decorator() -> None:
+    assert finish(tasks.add_when_decorated.enqueue(1, 2)).return_value == 3
+    errors = finish(tasks.add_when_decorated.enqueue(1, "2")).errors
+    assert [each.exception_class for each in errors] == [TypeError] * 2
+
+
 def test_results_of_a_renamed_task_stay_readable(monkeypatch) -> None:
     backend, earlier = task_backends["default"], finish(tasks.add_later.enqueue(1, 2))
     monkeypatch.delattr(tasks, "add_later")
