@@ -316,17 +316,18 @@ def test_pending_result_in_a_return_value_is_traced_to_its_line(durable: Durable
         _ = durable.run(buy_without_waiting).result
 
 
-def test_init_that_drops_the_key_gives_a_warning(caplog) -> None:
-    class Shelf(Object, elsewhere=True):
-        def __init__(self) -> None:
-            self.books = []
+def test_init_that_drops_the_key_is_refused() -> None:
+    with pytest.raises(TypeError, match=r"Shelf defines __init__ \(test_mistakes.py:"):
+
+        class Shelf(Object, elsewhere=True):
+            def __init__(self) -> None:
+                self.books = []
 
     class Seat(Object, elsewhere=True):
         def __init__(self, number: int) -> None:
             super().__init__(str(number))
 
-    [warning] = caplog.messages
-    assert warning.startswith("Shelf defines __init__ (test_mistakes.py:")
+    assert Seat(7).key == "7"
 
 
 def test_mistakes_with_a_stub_get_advice(durable: Durable) -> None:
