@@ -142,7 +142,7 @@ def test_low_size_limit_is_not_blamed_on_the_release(client: SyncClient, caplog)
         handles = client.send_many(measure, ["a", "bb"])
     assert [each.result() for each in handles] == [1, 2]
     assert "size limit" in caplog.text
-    assert "0.7.0" not in caplog.text
+    assert "rejected it" not in caplog.text
     assert "proxy" not in caplog.text
 
 

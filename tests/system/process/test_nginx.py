@@ -119,7 +119,7 @@ def test_lower_size_limit_is_reported_as_the_proxys(engine, tmp_path, caplog):
         handles = client.send_many(measure, ["x" * 10_000] * 3)
         assert [each.result() for each in handles] == [10_000] * 3
     assert caplog.text.count("client_max_body_size") == 1
-    assert "0.7.0" not in caplog.text
+    assert "rejected it" not in caplog.text
 
 
 def test_input_over_the_size_limit_is_refused_alone(engine, tmp_path):
