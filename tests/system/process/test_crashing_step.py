@@ -43,11 +43,12 @@ async def run(name: str) -> None:
 async def ping() -> None: ...
 """
 OTHERS = [f"job-{number}" for number in range(5)]
-# With --lifeline, `perdure run` is the worker itself, and has no supervisor.
+# `perdure run` is then the worker itself, so nothing reports its crashes.
 UNSUPERVISED = """
-import os, sys
-from perdure.sdk.serving.command_line import run
-run([*sys.argv[1:], "--lifeline", str(os.pipe()[0])])
+import sys
+from perdure.sdk.serving import command_line
+command_line._needs_supervisor = lambda options: False
+command_line.run(sys.argv[1:])
 """
 
 ISOLATED_PROGRAM = """
