@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 class Locale(NamedTuple):
     language: str | None  # None if translations are deactivated
-    zone: tzinfo
+    zone: tzinfo | None  # None for the default
 
 
 def read_locale() -> Locale | None:
@@ -16,7 +16,8 @@ def read_locale() -> Locale | None:
         return None
     from django.utils import timezone, translation
 
-    return Locale(translation.get_language(), timezone.get_current_timezone())
+    # `get_current_timezone` would load the default zone, which a project may never need or have.
+    return Locale(translation.get_language(), getattr(timezone._active, "value", None))
 
 
 def activate_locale(locale: Locale) -> None:
@@ -24,7 +25,8 @@ def activate_locale(locale: Locale) -> None:
         return
     from django.utils import timezone, translation
 
-    timezone.activate(locale.zone)
+    if locale.zone is not None:
+        timezone.activate(locale.zone)
     if locale.language is None:
         translation.deactivate_all()
     elif locale.language != translation.get_language():  # loading the catalogs is slow

@@ -31,6 +31,7 @@ LOCALS = Library(
     ("asgiref.local:_Storage.data", "asgiref.local:_Storage.thread_id"),
     since=(3, 14),
 )
+TIME_ZONES = Library("django", "5.2.20", ("django.utils.timezone:_active",))
 TESTS = Library(
     "django",
     "5.2.20",

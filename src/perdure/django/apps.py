@@ -7,7 +7,7 @@ from django.core import checks
 from django.db.models.signals import post_migrate
 
 from perdure.core.private_names import require_names
-from perdure.sdk.steps.django_names import LOCALS, TRANSACTIONS, is_test_runner
+from perdure.sdk.steps.django_names import LOCALS, TIME_ZONES, TRANSACTIONS, is_test_runner
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
@@ -18,7 +18,7 @@ class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
 
     def ready(self) -> None:
         """Registers the system checks, and sets up test support under a test runner."""
-        require_names(self.name, TRANSACTIONS, LOCALS)
+        require_names(self.name, TRANSACTIONS, LOCALS, TIME_ZONES)
         import_module("perdure.django.tasks_api")
         checks.register(_check_schedules)
         if is_test_runner():

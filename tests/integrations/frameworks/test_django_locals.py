@@ -1,6 +1,7 @@
 """A step sees its handler's language, time zone and other values of asgiref's ``Local``."""
 
 import asyncio
+from zoneinfo import ZoneInfo
 
 import pytest
 from asgiref.local import Local
@@ -10,6 +11,7 @@ from django.utils import timezone, translation
 
 from perdure import Embedded, Retry, Service, current_step, step, sync
 from perdure.django.testing import real_processes
+from perdure.sdk.steps.django_locale import read_locale
 
 request = Local()
 PARIS = ["lundi", "Europe/Paris", "acme"]
@@ -77,6 +79,11 @@ def test_values_of_the_thread_that_starts_an_engine_stay_there(function, is_asyn
     send = make_handler(function, is_async)
     with translation.override("de"), Embedded(None, send.service) as engine:
         assert [engine.call(send, each) for each in (True, False)] == [PARIS, DEFAULTS]
+
+
+def test_default_time_zone_is_not_loaded_for_a_process(monkeypatch):
+    monkeypatch.setattr(timezone, "get_default_timezone", lambda: ZoneInfo("Not/Installed"))
+    assert read_locale() == ("en-us", None)
 
 
 def test_changes_in_a_step_reach_neither_its_retry_nor_the_handler(durable):
