@@ -56,7 +56,7 @@ def _returns_value(function: Callable[..., Any]) -> bool:
     for each in dis.get_instructions(code):
         if each.opname == "RETURN_VALUE" and (each.is_jump_target or not is_none):
             return True
-        is_none = each.opname.endswith("_CONST") and each.argval is None
+        is_none = "_CONST" in each.opname and each.argval is None
         if each.opname == "RETURN_CONST" and not is_none:
             return True
     return False
