@@ -17,6 +17,8 @@ ALLOWED = {
     # `make test-pythons` runs the tests of `TaskGroup.cancel`.
     "tests/sdk/runtime/*::*group*": "needs Python 3.15",
     "tests/sdk/steps/test_task_exits.py::*eager*": "needs Python 3.12",
+    # pydantic only rejects `typing.TypedDict` on the oldest Python.
+    "tests/sdk/serialization/*::*other_typed_dicts*": "needs Python 3.11",
 }
 
 _Report = TypeVar("_Report", pytest.TestReport, pytest.CollectReport)
