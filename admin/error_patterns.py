@@ -14,7 +14,9 @@ _BEGINNING_CHARACTERS = 300
 _CIPHERTEXT = re.compile(r"(\[encoded [^\[\]]{1,200}: )[A-Za-z0-9+/=]*\]?")
 _ID = re.compile(r"\b(?:inv|sign|prom)_1[\w-]+")
 _LOCATION = r"([^\s()]{1,200}\.py:\d+) in [\w<>]+"
-_ENCODED = re.compile(rf"\[encoded (\w+) at {_LOCATION}: ")
+_LINE = r"([^\s()]{1,200}\.py:\d+)"
+_ENCODED = re.compile(rf"\[encoded (\w+) at {_LINE}(?: in [\w<>]+)?: ")
+_PROGRAM_FAULT = re.compile(r" \[(PY\d{4})\]")
 _RAISED_AT = re.compile(rf" \({_LOCATION}\)(?=$|, caused by |\. )")
 # The class may follow the introduction of a step's failure, or of a Django task's attempt.
 _CLASS = re.compile(
@@ -41,6 +43,8 @@ def find_origin(message: str) -> str | None:
     text = " ".join(message[:EVENT_TEXT_CHARACTERS_MAX].split())
     if encoded := _ENCODED.match(text):
         return f"{encoded[1]} at {encoded[2]}"
+    if (fault := _PROGRAM_FAULT.search(text)) and (line := re.search(_LINE, text)):
+        return f"{fault[1]} at {line[1]}"
     if _MISMATCH.match(text) and (location := _MISMATCH_AT.search(text)):
         return f"JournalMismatch at {location[1]}"
     if location := _RAISED_AT.search(text):

@@ -785,6 +785,36 @@ class JournalTooLong(AttemptError):
     title = "the journal has reached its maximum length"
 
 
+class UntypedValue(AttemptError):
+    code = "PY0001"
+    title = "a value would come back as another type"
+
+
+class Nondeterminism(AttemptError):
+    code = "PY0002"
+    title = "the handler isn't deterministic"
+
+
+class SideEffect(AttemptError):
+    code = "PY0003"
+    title = "the handler has a side effect outside a step"
+
+
+class LostChange(AttemptError):
+    code = "PY0004"
+    title = "a change would be lost"
+
+
+class EarlyExit(AttemptError):
+    code = "PY0005"
+    title = "a step exited before it was done"
+
+
+class ChangedCopy(AttemptError):
+    code = "PY0006"
+    title = "a step changed its argument"
+
+
 class SelfCall(AttemptError):
     code = "CALL0001"
     title = "possible deadlock: a handler is calling its own object"

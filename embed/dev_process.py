@@ -40,6 +40,8 @@ _NEEDED = (
 )
 _FAILURE_LOG_LINES = "50"
 _COMPARE_S = 5.0
+# Resuming after any other fault would repeat a step, or continue without its change.
+_RESUMED_PAGES = ("PY0001", "PY0002", "PY0003", "PY0004")
 # The engine's messages refer to settings. Suggest these shorter flags instead.
 _OPTIONS: dict[type[PerdureError], str] = {
     AddressInUse: "--ingress-address ADDRESS, --admin-address ADDRESS",
@@ -254,6 +256,7 @@ async def _serve(
     example = sample_call(app.services.values(), engine.ingress_url)
     names = tuple(sorted(app.services))
     on_report(Started(names, engine.ingress_url, engine.admin_url, example))
+    await _resume_faults(engine.admin_url)
     waiting = [asyncio.create_task(closed.wait()), asyncio.create_task(engine.wait_failed())]
     try:
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -264,6 +267,18 @@ async def _serve(
             task.cancel()
         await engine.stop()
         await close_resources()
+
+
+async def _resume_faults(admin_url: str) -> None:
+    """Resumes the invocations that a fault has paused, because the new code may have fixed it."""
+    from perdure.sdk.client.async_client import Client
+    from perdure.sdk.errors import TerminalError, Unreachable
+
+    with suppress(TimeoutError, TerminalError, Unreachable):  # they can still be resumed by hand
+        async with asyncio.timeout(_COMPARE_S), Client(admin_url) as client:
+            for page in _RESUMED_PAGES:
+                for invocation in await client.list(status="paused", error=f"[{page}]"):
+                    await invocation.resume()
 
 
 def _warn_of_unserved(app: "App") -> None:

@@ -122,6 +122,10 @@ def _describe_impact(finding: Finding) -> str:
             return "will keep recorded values that the new code computes differently"
         case "error class":
             return "may handle an error differently"
+        case "fault":
+            return "ran code that now pauses new invocations"
+        case "pause":
+            return "will pause"
         case "interface":
             return "would break existing callers"
         case "signal":

@@ -1,6 +1,6 @@
 """Strict mode, which enables extra checks under ``perdure dev`` and the pytest fixture.
 
-These checks are either too slow for production, or reject values that production has to accept.
+These checks are too slow for production, or reject programs that it can run correctly.
 """
 
 is_enabled = False

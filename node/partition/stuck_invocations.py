@@ -6,10 +6,10 @@ The reason for a pause survives a change of leader, because the invocation's las
 from perdure.core.errors import InvocationPaused
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.invocations import Paused
-from perdure.engine.tables.journal import EventKind
+from perdure.engine.tables.journal import AttemptFailure, EventKind
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.invoker.session.invocation_session import NEEDS_CORRECTION
+from perdure.proto.corrections import CORRECTIONS
 
 
 def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
@@ -20,14 +20,18 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
     Raises:
         InvocationPaused: The invocation is paused until its code is fixed.
     """
+    failure = find_pause_reason(store, invocation)
+    if failure is not None and failure.code in CORRECTIONS:
+        raise explain(invocation)
+
+
+def find_pause_reason(store: PartitionStore, invocation: InvocationId) -> AttemptFailure | None:
+    """Returns the failure that has paused an invocation, unless an operator has."""
     row = store.invocations.get(invocation)
     if not isinstance(row, Paused):
-        return
+        return None
     last = store.events.get(invocation, index_suffix(row.progress.event_count - 1))
-    if last is None or last.kind != EventKind.PAUSED or last.failure is None:
-        return  # paused by an operator
-    if last.failure.code == NEEDS_CORRECTION:
-        raise explain(invocation)
+    return last.failure if last is not None and last.kind == EventKind.PAUSED else None
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:

@@ -21,6 +21,7 @@ from perdure.sdk.protocol.notifications import Notification
 from perdure.sdk.protocol.wire import FAILURE
 from perdure.sdk.runtime.change_guards import ChangeGuards
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt, current
+from perdure.sdk.runtime.lookups import note_reading
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
@@ -251,6 +252,7 @@ def now() -> datetime:
     ``datetime.now()`` in a handler.
     """
     attempt = current()
+    note_reading("now")
     completion = attempt.journal.next_completion()
     recorded = attempt.record_now(completion, "now", lambda: b"%d" % attempt.clock.now_ms())
     return datetime.fromtimestamp(int(recorded) / 1000, UTC)
@@ -276,7 +278,8 @@ async def sleep_until(moment: datetime) -> None:
 def rng() -> Random:
     """Returns a random number generator that produces the same sequence on every replay.
 
-    Use this instead of the ``random`` module in a handler. It is not suitable for secrets.
+    Use this instead of the ``random`` module in a handler. Its values can be computed from the
+    invocation's ID, so generate secrets in a step.
     """
     return get_rng(current(), "rng")
 
@@ -284,7 +287,8 @@ def rng() -> Random:
 def uuid4() -> uuid.UUID:
     """Returns a random UUID that is the same on every replay.
 
-    Use this instead of ``uuid.uuid4()`` in a handler, for example to create an idempotency key.
+    Use this instead of ``uuid.uuid4()`` in a handler, for example to create an idempotency key. It
+    can be computed from the invocation's ID, so generate tokens and other secrets in a step.
     """
     return uuid.UUID(int=get_rng(current(), "uuid").getrandbits(128), version=4)
 
@@ -295,6 +299,7 @@ def get_rng(attempt: HandlerAttempt, purpose: str) -> Random:
     There is a separate generator for each ``purpose``, so drawing from one doesn't affect the
     others.
     """
+    note_reading(purpose)
     found = attempt.run.rngs.get(purpose)
     if found is None:
         part_seed = attempt.run.part_seed

@@ -2,7 +2,7 @@
 
 from typing import Any, NoReturn
 
-from perdure.sdk.api.inputs import declared_by
+from perdure.sdk.api.inputs import declared_by, encode_arguments
 from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.runs import ContinueAsNew
 from perdure.sdk.source_location import find_user_code
@@ -33,7 +33,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
     handler = attempt.handler
     if attempt.definition is not None:
         handler = handler._definitions.choose_for_arguments(attempt.definition, args, kwargs)
-    content = handler.signature.encode(args, kwargs)
+    content = encode_arguments(attempt, handler.signature, args, kwargs)
     if not attempt.start.capabilities.knows_runs and attempt.runs_steps:
         raise RuntimeError(
             f"{find_user_code()} calls continue_as_new, which needs perdure's server"

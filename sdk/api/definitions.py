@@ -105,7 +105,7 @@ class Definitions:
         with caller.loop.hidden():  # validators and default factories must not affect the journal
             return min(
                 (each for each in candidates if _accepts(each, args, kwargs)),
-                key=lambda each: _count_ignored(each, each.signature.encode(args, kwargs)),
+                key=lambda each: _count_ignored(each, _encode(each, args, kwargs)),
                 default=candidates[0] if candidates else self._current,
             )
 
@@ -213,9 +213,14 @@ def _is_better(older: TrialResult, newer: TrialResult, doubtful_guards: set[str]
 
 def _accepts(definition: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
     try:
-        return _can_read(definition, definition.signature.encode(args, kwargs))
+        return _can_read(definition, _encode(definition, args, kwargs))
     except TypeError:
         return False
+
+
+def _encode(definition: Definition, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    """Serializes arguments only to choose a definition, which then checks their types."""
+    return definition.signature._replace(allows_losses=True).encode(args, kwargs)
 
 
 def _can_read(definition: Definition, payload: bytes) -> bool:

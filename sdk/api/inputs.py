@@ -19,15 +19,16 @@ from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_s
 from perdure.sdk.api.batch_inputs import advise_on_batch, is_batch
 from perdure.sdk.api.encoded_inputs import decode_input
 from perdure.sdk.api.former_inputs import read_former
-from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload
+from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload, UntypedValue
 from perdure.sdk.runtime.default_values import DefaultValues, defaults_of
 from perdure.sdk.runtime.payloads import refuse
+from perdure.sdk.runtime.stops import stop
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.compatibility import encode_names
 from perdure.sdk.serialization.input_advice import explain_input
 from perdure.sdk.serialization.payloads import ENCRYPTED
 from perdure.sdk.serialization.signature import Signature
-from perdure.sdk.source_location import describe_function
+from perdure.sdk.source_location import describe_function, find_user_code
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
@@ -89,6 +90,17 @@ def sender_headers(handler: "Handler[..., Any]") -> Mapping[str, str]:
         return {SENDER_HEADER: ":".join(declared_by(handler).split(":")[:2])}
     except Exception:  # bulkhead: a caller's types only have to be serializable, not have a schema
         return {}
+
+
+def encode_arguments(
+    attempt: "HandlerAttempt", signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> bytes:
+    """Serializes the arguments that a handler passes, or stops it if one would change its type."""
+    try:
+        return signature.encode(args, kwargs)
+    except UntypedValue as error:
+        stop(attempt, UntypedValue(f"{find_user_code()}: {error.args[0]}"))
+    return signature._replace(allows_losses=True).encode(args, kwargs)
 
 
 def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[str, Any]:

@@ -12,6 +12,7 @@ from perdure.proto.runs import is_internal_name
 from perdure.sdk.api.steps import Step
 from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.serialization.codec_interface import Untyped
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.custom_types import decode_custom
 from perdure.sdk.serialization.payloads import ENCRYPTED, decode_text
@@ -150,5 +151,7 @@ class StepReader:
             return self._step._resolve_codec().decode(content)
         try:
             return codec_for(Any, Use.STEP_RESULT).decode(content) if content else None
+        except Untyped:  # only the step's annotation could restore it
+            return codec_for(Any).decode(content)
         except ValueError:  # bytes are stored as they are
             return content

@@ -42,9 +42,8 @@ def _warn(invocation: str, comparison: ArgumentComparison) -> None:
             log_warning(
                 "changed-arguments",
                 "%s replayed %s (#%d, %s) with different arguments, but the recorded result still "
-                "applies. Unless a deploy changed the arguments, the handler isn't deterministic. "
-                "The usual cause is a random value or the current time: use perdure's uuid4(), "
-                "rng() and now() instead of uuid.uuid4(), random and datetime.now(). Other causes "
-                "are a duration from time.monotonic(), a global variable and the order of a set",
+                "applies. Unless a deploy or a setting has changed them, they depend on something "
+                "that differs between processes, such as a value that a module computes when it is "
+                "imported, or the order of a set",
                 *(invocation, difference.description, difference.index, difference.location),
             )

@@ -9,6 +9,7 @@ in-flight invocations would warn about changed arguments, and mixed-up results w
 (see ``arguments.py``). ``tests/sdk/protocol/test_fingerprints.py`` pins the expected values.
 """
 
+import re
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -24,6 +25,13 @@ from perdure.sdk.serialization.records import field_names
 from perdure.sdk.source_location import is_in_user_folder
 
 FINGERPRINT_BITS = 28  # the capacity of a four-byte varint
+
+TIMESTAMP = re.compile(rb"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*")
+TRACE_HEADERS = re.compile(
+    r"(trace(parent|state)|baggage|b3|sentry-trace|uber-trace-id|x-amzn-trace-id)$|x-(b3|datadog)-",
+    re.IGNORECASE,
+)
+"""Matches the names of the headers that identify a span, which is a new one in every replay."""
 
 # These bound the cost. Values are visited breadth first, so shallow fields such as IDs come first.
 _VALUES_MAX = 256
@@ -59,6 +67,15 @@ def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes
     # Unlike `repr`, `ascii` doesn't depend on the version of Python's Unicode database.
     a, b, c, d = blake2b(b"%a" % (outline[:_VALUES_MAX],), digest_size=4).digest()
     return bytes((a | 128, b | 128, c | 128, d & 127))
+
+
+def take_steady_digest(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
+    """Hashes a step's arguments without the times and trace headers that libraries add.
+
+    Unlike a fingerprint, the result is never stored.
+    """
+    outline = _outline([*values, keywords], find_reader=_find_steady_reader)
+    return blake2b(TIMESTAMP.sub(b"", b"%a" % (outline,))).digest()
 
 
 def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
@@ -102,7 +119,7 @@ def find_origin(function: Any, scope: CodeType | None) -> CodeType | None:
     return function.__code__ if scope is not None else None
 
 
-def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
+def _outline(queue: list[Any], *, is_key: bool = False, find_reader: Any = None) -> tuple[Any, ...]:
     """Flattens values breadth-first into a bounded tuple for hashing.
 
     The contents of each visited container are appended to ``queue``.
@@ -116,7 +133,9 @@ def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
             part = value if -_NUMBER_MAX < value < _NUMBER_MAX else value & (_NUMBER_MAX - 1)
         elif kind in _SHORT:
             part = value
-        elif (read := _find_reader(kind)) is None or (is_key and read in _UNORDERED):
+        elif (read := (find_reader or _find_reader)(kind)) is None or (
+            is_key and read in _UNORDERED
+        ):
             part = _OPAQUE
         else:
             part, contents = read(value)
@@ -153,6 +172,17 @@ def _find_reader(kind: Any) -> Reader | None:
     if names is None or not is_copied(kind):
         return None
     return _make_record_reader(kind, names[:_VALUES_MAX])
+
+
+def _find_steady_reader(kind: Any) -> Reader | None:
+    def read_without_headers(mapping: Any) -> tuple[Any, list[Any]]:
+        items = islice(dict.items(mapping), _SORTED_MAX + 1)
+        return _read_dict(
+            {k: v for k, v in items if not (type(k) is str and TRACE_HEADERS.match(k))}
+        )
+
+    read = _find_reader(kind)
+    return read_without_headers if read is _read_dict else read
 
 
 def _make_record_reader(kind: Any, names: tuple[str, ...]) -> Reader:

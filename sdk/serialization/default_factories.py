@@ -72,6 +72,12 @@ def classes_in(hint: Any) -> Iterator[Any]:
             yield part
 
 
+@lru_cache(maxsize=4096)
+def has_clock_or_random(kind: Any) -> bool:
+    """Returns whether a field of a class gets its default from a clock or a random function."""
+    return any(is_clock_or_random(each.factory) for each in fields_of(kind) if each.factory)
+
+
 def is_clock_or_random(factory: object) -> bool:
     """Returns whether a factory is a library's function for the time or for a random value."""
     function = factory.func if isinstance(factory, partial) else factory

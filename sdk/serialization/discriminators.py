@@ -12,7 +12,7 @@ from types import GenericAlias, UnionType
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 
 from perdure.sdk.errors import TerminalError
-from perdure.sdk.serialization.codec_interface import Codec
+from perdure.sdk.serialization.codec_interface import Codec, Untyped
 from perdure.sdk.serialization.codecs import Use, codec_for
 
 T = TypeVar("T")
@@ -44,6 +44,8 @@ def discriminating_codec(hint: Any, annotated: Any, use: Use) -> Codec:
 def _try_both(tagged: Callable[[Any], T], plain: Callable[[Any], T], value: Any) -> T:
     try:
         return tagged(value)
+    except Untyped:
+        raise
     except ValueError as mismatch:
         try:
             return plain(value)

@@ -79,6 +79,8 @@ def apply_patch(content: bytes, patch: Patch) -> bytes:
             if text[end] == "}" and key not in members:
                 # The tab keeps a model's field unset.
                 member = f"{json.dumps(key)}\t:{value}"
+                while members and text[end - 1].isspace():  # a shape has to stay at the end
+                    end -= 1
                 insertions.setdefault(end, [""] if members else []).append(member)
     parts, start = list[str](), 0
     for end in sorted(insertions):

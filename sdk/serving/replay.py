@@ -13,7 +13,7 @@ from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.proto.frames import FrameReader, MessageType
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.inputs import UnreadableInput
-from perdure.sdk.errors import TerminalError, UndecodablePayload
+from perdure.sdk.errors import ProgramFault, TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.arguments import ArgumentDifference
 from perdure.sdk.protocol.commands import read_output_failure
@@ -82,6 +82,8 @@ class ReplayResult(msgspec.Struct, frozen=True):
     definition: str = ""
     # Describes a definition or branch that the replay chose, although the invocation is newer.
     older_code: str = ""
+    # A fault that the journal is already past, but which pauses new invocations.
+    passed_fault: ProgramFault | None = None
 
 
 async def replay(app: BaseApp, recording: Recording, *, is_isolated: bool = False) -> ReplayResult:
@@ -176,6 +178,7 @@ async def _replay(
         guards=attempt.guards.uses() if attempt.guards is not None else (),
         wait=watcher.compare(),
         definition=name_definition(attempt),
+        passed_fault=attempt.passed_fault,
         older_code="" if problem else find_older_code(attempt, handler, recording.frames),
     )
 
@@ -232,9 +235,11 @@ def _find_problem(
     error = attempt.fault
     if isinstance(error, UndecodablePayload):
         return problems.explain_codec(f"  now          {message}")
+    if problems.is_same_error(message, decode_text(recording.failure, codec)):
+        return None
+    if isinstance(error, ProgramFault):
+        return problems.explain_fault(error, is_passed=False)
     # Fields 8 and 9 mean that the handler asked for a delayed retry or a pause.
     if error is None or 8 in fields or 9 in fields:
-        return None
-    if problems.is_same_error(message, decode_text(recording.failure, codec)):
         return None
     return problems.explain_exception(handler, error, message, journal.peek())

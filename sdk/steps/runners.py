@@ -41,6 +41,7 @@ async def run_attempt(
 
             run = partial(run_in_process, attempt, step, call.function, partial(_await, attempt))
             value = await call.wrap(attempt, run, is_async=True)()
+            call.changed_positions = attempt.changed_positions
         case _:
             assert_never(call.runner)
     # A wrapper or a callable object may be a plain function and still return a coroutine.

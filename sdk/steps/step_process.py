@@ -216,6 +216,8 @@ async def _converse(
                     handle_record(value)
                 elif reply is Reply.SIGNALLED:
                     signalled.set()
+                elif reply is Reply.CHANGED:
+                    attempt.changed_positions = value
                 elif reply is Reply.SETTLED:
                     attempt.on_settled(value)
                     is_settled = True

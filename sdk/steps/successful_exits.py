@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from perdure.sdk.errors import NeedsCorrection
+from perdure.sdk.errors import EarlyExit
 from perdure.sdk.serialization.signature import find_innermost, result_type
 from perdure.sdk.source_location import describe_function, find_raising_line
 from perdure.sdk.steps.task_exits import is_from_signal_handler, is_from_task
@@ -22,7 +22,7 @@ def check_exit(exit: SystemExit, subject: str, function: Callable[..., Any]) -> 
     """Checks that a successful exit is equivalent to returning None from ``function``.
 
     Raises:
-        NeedsCorrection: The function has to return a value, or its work may be incomplete.
+        EarlyExit: The function has to return a value, or its work may be incomplete.
     """
     if is_from_task(exit):
         refuse_exit(exit, subject, function, "in one of its tasks, which cancelled the rest of it")
@@ -34,7 +34,7 @@ def refuse_exit(
     exit: SystemExit, subject: str, function: Callable[..., Any], problem: str
 ) -> NoReturn:
     """Pauses the invocation, because a retry would repeat the work and exit again."""
-    raise NeedsCorrection(
+    raise EarlyExit(
         f"{subject} ({describe_function(function)}) called sys.exit(0) {problem} "
         f"({find_raising_line(exit)}). Catch the SystemExit where it is raised, or pass "
         "standalone_mode=False to a click command. Resuming the invocation runs it again"

@@ -490,11 +490,16 @@ def test_error_that_the_sdk_does_not_raise_has_a_stack(program: Program) -> None
 
 
 def test_nondeterministic_argument_is_flagged_with_its_source(program: Program) -> None:
+    async def before() -> None:
+        await note("constant")
+        await note(0.5)
+
     async def body() -> None:
         await note("constant")
         await note(random.random())
 
-    report = program.start(body).inspect()
+    program.start(before).body = body
+    report = program.inspect()
     assert [each.has_changed for each in report.commands] == [False, True]
     changed, nondeterministic = report.warnings
     assert 'step "note"' in changed

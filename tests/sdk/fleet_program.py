@@ -93,6 +93,8 @@ class FleetProgram:
             invocation.steps.begin = lambda _: False
             asyncio.get_running_loop().call_soon(invocation.feed, self.frames)
             await asyncio.sleep(0)
+            while invocation.loop.is_paused:  # noqa: ASYNC110 - a second replay takes a few turns
+                await asyncio.sleep(0)
             invocation.on_connection_lost()
 
         self.names, self.sent = names, b""

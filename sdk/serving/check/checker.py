@@ -38,7 +38,7 @@ from perdure.sdk.protocol.field_numbers import (
 from perdure.sdk.serving.check import remedies, stored_state
 from perdure.sdk.serving.check.callers import compare_service
 from perdure.sdk.serving.check.error_classes import ErrorClassCheck
-from perdure.sdk.serving.check.problems import ReplayProblem, redact_description
+from perdure.sdk.serving.check.problems import ReplayProblem, explain_fault, redact_description
 from perdure.sdk.serving.guard_advice import GuardTally
 from perdure.sdk.serving.manifest import PROTOCOL_MAX
 from perdure.sdk.serving.replay import Recording, ReplayResult, replay
@@ -132,6 +132,8 @@ class Checker:
             risk = _find_superseded(handler, result) or self._error_classes.find_problem(recording)
             risk = risk or _find_dropped_signal(handler, result)
             problem = (difference or risk) if self._is_strict else (risk or difference)
+            if result.passed_fault is not None:
+                problem = explain_fault(result.passed_fault, is_passed=True)
         elif problem is not None and problem.kind in ("mismatch", "exception"):
             cause = self._error_classes.find_problem(recording)
             if cause is not None:
@@ -178,7 +180,7 @@ class Checker:
         # A codec may need the network, which an isolated check doesn't have.
         if self._is_isolated and problem.kind in ("blocked", "codec"):
             return "unchecked"
-        if self._is_strict and problem.kind in ("arguments", "values"):
+        if self._is_strict and problem.kind in ("arguments", "fault", "values"):
             return "error"
         return "warning" if problem.is_harmless else "error"
 

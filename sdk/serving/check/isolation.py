@@ -24,7 +24,7 @@ class Isolation:
         """Replaces the problem of a finished replay, if the isolation may have caused it."""
         if problem is None:
             return None
-        if refusal := self._refusal or self._loop.refusal:
+        if (refusal := self._refusal or self._loop.refusal) and problem.kind != "pause":
             return explain_refusal(str(refusal))
         if around_handlers and (problem.kind == "exception" or self._has_given_up):
             return blame_middleware(problem)

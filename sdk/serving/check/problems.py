@@ -10,9 +10,11 @@ from typing import Any, Literal
 import msgspec
 
 from perdure.core.escaping import escape
+from perdure.proto.corrections import PAGES
 from perdure.proto.frames import MessageType
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.states import TYPE_MISMATCH
+from perdure.sdk.errors import ProgramFault
 from perdure.sdk.protocol.commands import Command, describe
 from perdure.sdk.runtime.causes import find_fault
 from perdure.sdk.serving.base_app import BaseApp
@@ -27,11 +29,13 @@ ProblemKind = Literal[
     "deployment",  # it has been removed
     "error class",  # a step's recorded exception has been renamed
     "exception",
+    "fault",  # the journal is past code that now pauses new invocations
     "handler",  # it doesn't exist
     "input",
     "journal",  # it is unusable
     "mismatch",
     "mix-up",
+    "pause",  # the invocation would pause, because its code would produce a wrong result
     "result",
     "signal",
     "state",
@@ -42,6 +46,7 @@ ProblemKind = Literal[
 _CALLS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
 _NAMED_IN_CODE = (MessageType.RUN_COMMAND, MessageType.GET_PROMISE_COMMAND)
 _LOCATION = re.compile(r"[\w.-]{1,255}\.py:\d+ in [\w<>]+")
+_LINE = re.compile(r"[\w.-]{1,255}\.py:\d+")
 _RESULT = re.compile(r"  recorded     the result of (.*?)   .*")
 
 
@@ -57,7 +62,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
     @property
     def is_harmless(self) -> bool:
         """Whether the invocation can continue in spite of the problem."""
-        return self.kind in ("arguments", "error class", "signal", "superseded", "values")
+        return self.kind in ("arguments", "error class", "fault", "signal", "superseded", "values")
 
 
 def explain_mismatch(
@@ -101,6 +106,18 @@ def explain_exception(
         else remedies.keep_definition(handler, "Fix the error, or keep"),
         f"  recorded     {redacted}\n"
         f"  now          {type(find_fault(error)).__name__}{_find_location(message)}",
+    )
+
+
+def explain_fault(fault: ProgramFault, *, is_passed: bool) -> ReplayProblem:
+    """Explains a fault that pauses this invocation, or only later ones if it ``is_passed``."""
+    page, message = PAGES[fault._code], escape(fault.args[0])
+    line = match[0] if (match := _LINE.search(message)) else ""
+    return ReplayProblem(
+        "fault" if is_passed else "pause",
+        f"  now          {message}",
+        remedies.fix_fault(page),
+        f"  now          {page}   {line}".rstrip(),
     )
 
 

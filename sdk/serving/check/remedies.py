@@ -163,6 +163,10 @@ def fetch_again() -> str:
     return format_remedy("Fetch the journal again:", "perdure check PROGRAM --save DIRECTORY")
 
 
+def fix_fault(page: str) -> str:
+    return f"Fix this line before you deploy. The manual explains how under {page}."
+
+
 def check_manually() -> str:
     return format_remedy("Run the check yourself:", "perdure check PROGRAM")
 

@@ -80,7 +80,6 @@ def test_each_line_is_warned_of_once(
     monkeypatch.setattr(changed_arguments, "_reported_locations", set())
     FleetProgram().record("ab").record("xy").record("xy")
     assert caplog.text.count("with different arguments") == 1
-    assert caplog.text.index("uuid.uuid4()") < caplog.text.index("of a set")
 
 
 def test_server_that_has_not_asked_gets_no_report() -> None:

@@ -238,7 +238,7 @@ async def _cancel_the_caller() -> None:
 
 @pytest.mark.parametrize("ask", [_ask_httpx, _ask_by_name, _hide, _cancel_the_caller])
 def test_library_that_uses_the_network_in_a_handler_is_named(ask: Callable[..., Any]) -> None:
-    line = r"OutsideStep: test_failures.py:\d+ in " + ask.__name__
+    line = r"test_failures.py:\d+ in " + ask.__name__
     with pytest.raises(AssertionError, match=line + r" uses loop\.\w+, .* function with @step"):
         run(make(ask), cut=0, close=0)
 

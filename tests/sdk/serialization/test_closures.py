@@ -66,20 +66,11 @@ async def _give_arguments() -> str:
 LOCAL = [_use_a_list, _count, _call_a_neighbour, _give_arguments]
 
 
-@pytest.mark.parametrize("function", LOCAL)
-def test_variables_of_a_handler_are_its_own(function: Callable[..., Any]) -> None:
-    seen = {run(make(function), cut=0, close=0).value.content, run(make(function)).value.content}
-    assert len(seen) == 1
-
-
-@pytest.mark.usefixtures("_guarded")
 @pytest.mark.parametrize(
     ("function", "name"),
     [*zip(LOCAL, ["items", "count", r"found\['a'\]", r"\(list\)"], strict=True)],
 )
-def test_change_of_a_variable_is_an_error_during_development(
-    function: Callable[..., Any], name: str
-) -> None:
+def test_change_of_a_variable_stops_the_handler(function: Callable[..., Any], name: str) -> None:
     with pytest.raises(AssertionError, match=f"modified .*{name}.*, which the handler won't"):
         run(make(function), cut=0, close=0)
 

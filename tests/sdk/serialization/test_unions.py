@@ -1,6 +1,5 @@
 """Values of declared types come back equal, or are refused: pairs of types in many places."""
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -222,14 +221,13 @@ def test_state_and_arguments_are_refused_with_their_name() -> None:
         Shelf.handlers["copy"].signature.encode((ID,), {})
 
 
-def test_result_for_other_callers_is_sent_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_result_that_callers_would_misread_is_refused() -> None:
     @make
     async def main() -> str | datetime:
         return datetime(2026, 1, 2)
 
-    with caplog.at_level(logging.WARNING):
-        assert run(main).value.content == b'"2026-01-02T00:00:00"'
-    assert "as a different type: the value is of type datetime" in caplog.text
+    with pytest.raises(AssertionError, match="another type: the value is of type datetime"):
+        run(main)
 
 
 class Bill(Object, elsewhere=True):

@@ -106,7 +106,7 @@ CHANGES: list[tuple[Any, Callable[[Any], Any]]] = [
 
 @pytest.mark.parametrize(("value", "change"), CHANGES, ids=range(len(CHANGES)))
 @pytest.mark.parametrize("has_thread", [True, False])
-def test_handler_keeps_what_a_step_changes(
+def test_each_attempt_gets_a_new_copy(
     value: Any, change: Callable[[Any], Any], has_thread: bool
 ) -> None:
     before, seen = repr(value), list[str]()
@@ -115,8 +115,8 @@ def test_handler_keeps_what_a_step_changes(
     def work(argument: Any, *, named: Any) -> None:
         assert argument is named
         seen.append(repr(argument))
-        change(argument)
         if len(seen) == 1:
+            change(argument)
             raise ValueError("the next try gets the same")
 
     @make
@@ -128,9 +128,8 @@ def test_handler_keeps_what_a_step_changes(
     assert seen == [before, before]
 
 
-@pytest.mark.usefixtures("_guarded")
 @pytest.mark.parametrize(("value", "change"), CHANGES, ids=range(len(CHANGES)))
-def test_change_that_would_vanish_is_an_error_during_development(
+def test_change_that_would_vanish_stops_the_handler(
     value: Any, change: Callable[[Any], Any]
 ) -> None:
     @step(thread=False)
@@ -142,7 +141,7 @@ def test_change_that_would_vanish_is_an_error_during_development(
         await work(value)
 
     line = main.function.__code__.co_firstlineno + 2
-    said = rf"step work \(test_step_values.py:\d+\) has run, but it modified .*:{line} in main"
+    said = rf"step work \(test_step_values.py:\d+\), called from .*:{line} in main, modified "
     with pytest.raises(AssertionError, match=said):
         run(main, cut=0, close=0)
 
@@ -163,15 +162,15 @@ def test_changed_value_may_be_returned() -> None:
     assert run(main).value.content == b'"new paid"'
 
 
-def test_step_of_a_value_gets_a_copy_of_it() -> None:
+def test_method_that_changes_its_value_stops_the_handler() -> None:
     @make
     async def main() -> str:
-        order, items = Order(), ["tea"]
+        order = Order()
         await order.pay()
-        await step(items.append)("cake")
-        return f"{order.status} {items}"
+        return order.status
 
-    assert run(main).value.content == b"\"new ['tea']\""
+    with pytest.raises(AssertionError, match=r"modified its argument \(Order.status\)"):
+        run(main, cut=0, close=0)
 
 
 def test_clients_are_passed_as_they_are() -> None:
@@ -279,15 +278,12 @@ class Cart(Object, elsewhere=True):
 def test_steps_of_an_object_read_copies_of_its_state() -> None:
     for seed in range(5):
         assert run(Cart.handlers["look"], seed, key="a").value.content == b"5"
-        assert run(Cart.handlers["add"], seed, key="a").value.content == b"0"
-        assert run(Cart.handlers["add_within"], seed, key="a").value.content == b"0"
 
 
-@pytest.mark.usefixtures("_guarded")
-def test_state_that_a_step_changes_is_an_error_during_development() -> None:
-    with pytest.raises(AssertionError, match=r"modified .*Cart\['items'\].*in add"):
+def test_state_that_a_step_changes_stops_the_handler() -> None:
+    with pytest.raises(AssertionError, match=r"in add, modified Cart.items"):
         run(Cart.handlers["add"], cut=0, close=0, key="a")
-    with pytest.raises(AssertionError, match=r"modified the variable self\['items'\]"):
+    with pytest.raises(AssertionError, match=r"in add_within, modified Cart.items"):
         run(Cart.handlers["add_within"], cut=0, close=0, key="a")
 
 

@@ -1,0 +1,16 @@
+"""The error codes with which a worker pauses an invocation until its code is fixed."""
+
+NEEDS_CORRECTION = 572
+"""The code for any cause that has none of its own."""
+UNTYPED_VALUE, NONDETERMINISM, SIDE_EFFECT, LOST_CHANGE, EARLY_EXIT, CHANGED_COPY = range(574, 580)
+
+PAGES = {
+    UNTYPED_VALUE: "PY0001",
+    NONDETERMINISM: "PY0002",
+    SIDE_EFFECT: "PY0003",
+    LOST_CHANGE: "PY0004",
+    EARLY_EXIT: "PY0005",
+    CHANGED_COPY: "PY0006",
+}
+"""The page of the error catalogue for each code."""
+CORRECTIONS = frozenset((NEEDS_CORRECTION, *PAGES))

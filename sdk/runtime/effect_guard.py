@@ -1,0 +1,144 @@
+"""Stops a handler that connects, starts a process or writes a file between steps.
+
+An audit hook would slow down the whole process, and wouldn't see a connection that is already open.
+Datagrams are allowed, because they usually carry metrics.
+"""
+
+import builtins
+import io
+import os
+import socket
+import subprocess
+import sys
+from asyncio import _get_running_loop
+from collections.abc import Callable
+from contextlib import suppress
+from functools import wraps
+from importlib import import_module
+from types import FrameType
+from typing import TYPE_CHECKING, Any
+
+from perdure.sdk.errors import AttemptOver, SideEffect
+from perdure.sdk.runtime.call_origins import is_own_call, is_quiet, package_of
+from perdure.sdk.runtime.default_values import defaults_of
+from perdure.sdk.runtime.loop import DurableLoop
+from perdure.sdk.runtime.stand_ins import replace_function
+from perdure.sdk.runtime.stops import stop, stop_now
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+FILE_MODULES = (
+    *("bz2", "codecs", "concurrent", "configparser", "dbm", "fileinput", "genericpath", "glob"),
+    *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
+    *("tarfile", "tempfile", "threading", "xml", "zipfile"),
+)
+"""The standard library's modules that access files or start threads on behalf of their caller."""
+MOVE_TO_A_STEP = "A replay would repeat this side effect, so move it into a function with @step"
+_WRITING_MODES = frozenset("wax+")
+
+
+def guard_effects() -> None:
+    """Intercepts connections, processes and writes. Call this only once."""
+    for name in ("connect", "connect_ex"):
+        _guard_method(socket.socket, name, _check_connection)
+    for name in ("send", "sendall"):
+        _guard_method(socket.socket, name, _check_send)
+    with suppress(ImportError):  # Python can be built without it
+        _guard_method(import_module("ssl").SSLSocket, "send", _check_send)
+    _guard_method(subprocess.Popen, "__init__", lambda _: check_effect("starts a process"))
+    replace_function(os, "system", _run_command)
+    vars(builtins)["open"] = replace_function(io, "open", _open_file)
+    with suppress(ImportError):  # ``sqlite3`` is slow to import, and takes the function from here
+        connect = replace_function(import_module("_sqlite3"), "connect", _open_database)
+        for module in filter(None, map(sys.modules.get, ("sqlite3", "sqlite3.dbapi2"))):
+            if vars(module).get("connect") is connect.original:
+                vars(module)["connect"] = connect
+
+
+def check_effect(effect: str) -> None:
+    """Stops the running handler, unless the side effect is for logging, tracing or an import."""
+    attempt = _find_attempt()
+    # An inspection has a guard of its own, which blocks every side effect.
+    if attempt is not None and attempt.observer is None and not is_quiet(sys._getframe(1)):
+        stop(attempt, SideEffect(f"{attempt.loop.find_caller()} {effect}. {MOVE_TO_A_STEP}"))
+
+
+def _find_attempt() -> "HandlerAttempt | None":
+    loop = _get_running_loop()
+    return loop.attempt if isinstance(loop, DurableLoop) else None
+
+
+def _guard_method(kind: type[Any], name: str, check: Callable[[Any], None]) -> None:
+    original: Callable[..., Any] = getattr(kind, name)
+
+    @wraps(original)
+    def call(instance: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if isinstance(_get_running_loop(), DurableLoop):
+            check(instance)
+        return original(instance, *args, **kwargs)
+
+    setattr(kind, name, call)
+
+
+def _check_connection(connection: socket.socket) -> None:
+    if connection.type == socket.SOCK_STREAM:
+        try:
+            check_effect("opens a connection")
+        except AttemptOver:
+            connection.close()  # libraries close it only after an ``OSError``
+            raise
+
+
+def _check_send(connection: socket.socket) -> None:
+    """Allows the first use of an open connection, and stops a replay that would repeat it.
+
+    Refusing the first would lose the commit or the goodbye with which a ``with`` block ends.
+    """
+    attempt = _find_attempt()
+    # Event loops wake each other through a pair of sockets, and never block on them.
+    if attempt is None or attempt.is_over or not connection.getblocking():
+        return
+    if connection.type != socket.SOCK_STREAM or is_quiet(sys._getframe(1)):
+        return
+    journal, notes = attempt.journal, defaults_of(attempt)
+    source = f"send {journal.last_command}"
+    fault = SideEffect(
+        f"{attempt.loop.find_caller()} uses an open connection, and may already have done so in an "
+        "earlier attempt. Move this into a function with @step, and skip it for invocations that "
+        'are past this point with `if perdure.changed("...")`'
+    )
+    # A failed attempt may have got this far without recording anything.
+    may_be_retry = attempt.start.retries > 0 and not journal.is_turn_new and not journal.peek()
+    if notes.read_note(source) or may_be_retry:
+        stop_now(attempt, fault)
+    if journal.peek() is not None or not attempt.runs_steps:
+        stop(attempt, fault)
+    else:
+        notes.add_note(source, "true")
+
+
+def _run_command(original: Callable[..., Any], _: object, /, *args: Any, **kwargs: Any) -> Any:
+    check_effect("starts a process")
+    return original(*args, **kwargs)
+
+
+def _open_file(
+    original: Callable[..., Any], frame: FrameType | None, /, *args: Any, **kwargs: Any
+) -> Any:
+    if isinstance(_get_running_loop(), DurableLoop):
+        given = dict(zip(("file", "mode"), args, strict=False)) | kwargs
+        path, mode = given.get("file"), str(given.get("mode", "r"))
+        if isinstance(path, str | bytes | os.PathLike) and not _WRITING_MODES.isdisjoint(mode):
+            while frame is not None and package_of(frame) in FILE_MODULES:
+                frame = frame.f_back
+            if is_own_call(frame) and not os.fsdecode(path).startswith("/dev/"):
+                check_effect(f"opens {os.fsdecode(path)}")
+    return original(*args, **kwargs)
+
+
+def _open_database(original: Callable[..., Any], _: object, /, *args: Any, **kwargs: Any) -> Any:
+    name = str(args[0] if args else kwargs.get("database"))
+    if not any(each in name for each in (":memory:", "mode=memory", "mode=ro")):
+        check_effect("opens a database")
+    return original(*args, **kwargs)

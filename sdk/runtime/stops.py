@@ -1,0 +1,35 @@
+"""Pauses an invocation before its handler can produce a wrong result.
+
+A handler can't catch a stop. Work that is already in the journal is never refused, because
+in-flight code can't be edited there, so these functions return if an earlier release got past the
+same point.
+"""
+
+from typing import TYPE_CHECKING, NoReturn
+
+from perdure.sdk.errors import ProgramFault
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+
+
+def stop(attempt: "HandlerAttempt", fault: ProgramFault) -> None:
+    """Stops for what the handler is about to do, unless a recorded command follows it."""
+    if attempt.journal.peek() is None:
+        stop_now(attempt, fault)
+    attempt.passed_fault = attempt.passed_fault or fault
+
+
+def stop_after_turn(attempt: "HandlerAttempt", fault: ProgramFault) -> None:
+    """Stops for what the handler has done since it last waited, unless that was recorded."""
+    if not attempt.journal.is_turn_recorded:
+        stop_now(attempt, fault)
+    attempt.passed_fault = attempt.passed_fault or fault
+
+
+def stop_now(attempt: "HandlerAttempt", fault: ProgramFault) -> NoReturn:
+    """Stops in any case. The turn's commands are withdrawn, so that a fix can precede them."""
+    # The server ends a cancelled handler that fails without having recorded a reaction.
+    if not (attempt.is_over or attempt.cancellation.is_requested):
+        attempt.journal.withdraw_turn()
+    attempt.abort(fault)
