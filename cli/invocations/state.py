@@ -15,7 +15,7 @@ from perdure.cli.options import (
     confirmed,
     pairs,
 )
-from perdure.cli.output import emit_rows, print_message
+from perdure.cli.output import SHAPE, emit_rows, print_message
 
 _ACCEPTED = (
     "Accepted. The change will be applied once the object's running exclusive calls have finished."
@@ -117,6 +117,12 @@ def edit(
     for name in unset:
         if found.pop(name, None) is None:
             raise click.ClickException(f"{service}/{key} has no state entry {name!r}")
+    for name in values | texts:
+        if SHAPE.search(found.get(name, b"").decode(errors="replace")):
+            raise click.ClickException(
+                f"the state entry {name!r} has Python types, such as decimals or dates, that this "
+                f"edit would lose. Edit it in the web UI, or add --unset {name} to replace it"
+            )
     found |= {name: text.encode() for name, text in (values | texts).items()}
     confirm(f"Change {', '.join([*values, *texts, *unset])} of {service}/{key}?", yes)
     version = None if force else document.get("version")

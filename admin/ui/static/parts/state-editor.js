@@ -2,7 +2,7 @@
 
 import { useState } from "../vendor/libraries.js";
 import { parseTree, visible } from "../lib/json-text.js";
-import { isSame, whole, withValue } from "../lib/state-edits.js";
+import { isSame, whole, withoutShape, withShapeOf, withValue } from "../lib/state-edits.js";
 import { get, path, send } from "./api.js";
 import { Empty } from "./basics.js";
 import { Dialog } from "./dialog.js";
@@ -77,33 +77,36 @@ async function result(target, before, state) {
 function Edit({ entry, entries, onClose, onSave }) {
   const isNew = !entries.includes(entry);
   const [name, setName] = useState(entry.name);
-  const [text, setText] = useState(entry.value ?? "");
+  const [text, setText] = useState(withoutShape(entry.value ?? ""));
   const [isCompared, compare] = useState(false);
   const isText = isNew || entry.value !== undefined;
   const wasJson = isNew || parseTree(entry.value ?? "") !== null;
   const isBroken = wasJson && parseTree(text) === null;
+  const shaped = withShapeOf(entry.value ?? "", text);
 
   /** @param {Event} event */
   function submit(event) {
     event.preventDefault();
-    if (isCompared) onSave(withValue(entries, name, text));
+    if (shaped === null) return;
+    if (isCompared) onSave(withValue(entries, name, shaped));
     else compare(true);
   }
 
   return html`<${Dialog} title=${isNew ? "Add value" : `Edit ${entry.name}`} onClose=${onClose}>
     <form onSubmit=${submit}>
       ${isCompared
-        ? html`<div class="comparison"><h3>Current</h3><pre>${isNew ? "" : visible(entry.value ?? "")}</pre><h3>New</h3><pre>${visible(text)}</pre></div>`
+        ? html`<div class="comparison"><h3>Current</h3><pre>${isNew ? "" : visible(withoutShape(entry.value ?? ""))}</pre><h3>New</h3><pre>${visible(text)}</pre></div>`
         : html`
           ${isNew && html`<label class="field">Name<input type="text" required autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} /></label>`}
           ${isText && html`<label class="field">Value<textarea rows="8" spellcheck=${false} autofocus=${!isNew} value=${text}
             onInput=${(/** @type {any} */ event) => setText(event.target.value)}></textarea></label>`}
           ${!isText && html`<p>This value is binary, so you can remove it but not edit it.</p>`}
-          ${isBroken && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}`}
+          ${isBroken && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}
+          ${!isBroken && shaped === null && html`<p class="muted">This edit would lose the value's Python types, such as decimals and dates. Keep its structure, or remove the value and add it again.</p>`}`}
       <div class="dialog-buttons">
         ${!isNew && !isCompared && html`<button type="button" class="danger" onClick=${() => onSave(withValue(entries, entry.name, null))}>Remove</button><span class="space"></span>`}
         <button type="button" onClick=${() => (isCompared ? compare(false) : onClose())}>Cancel</button>
-        ${isText && html`<button type="submit" class="main">${isCompared ? "Save" : "Review changes"}</button>`}
+        ${isText && html`<button type="submit" class="main" disabled=${shaped === null}>${isCompared ? "Save" : "Review changes"}</button>`}
       </div>
     </form>
   <//>`;

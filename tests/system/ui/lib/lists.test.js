@@ -6,7 +6,7 @@ import { changes, curve, percent, percentile, percentileText, slowestSteps, spen
 import { joined } from "../../../../admin/ui/static/lib/journal.js";
 import { example } from "../../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../../admin/ui/static/lib/sentences.js";
-import { isSame, withValue } from "../../../../admin/ui/static/lib/state-edits.js";
+import { isSame, withoutShape, withShapeOf, withValue } from "../../../../admin/ui/static/lib/state-edits.js";
 import { statusOf } from "../../../../admin/ui/static/lib/statuses.js";
 import { durationOf, folded, phasesOf, stepsOf } from "../../../../admin/ui/static/lib/steps.js";
 import { chart, csv, pageOf } from "../../../../admin/ui/static/lib/tables.js";
@@ -280,6 +280,17 @@ test("an edit keeps the rest of the state, also what isn't text", () => {
   assert.equal(isSame([{ ...entries[0], value: "2" }, entries[1]], state), true);
   assert.equal(isSame(entries, state), false);
   assert.deepEqual(withValue(entries, "raw", null), { a: "1" });
+});
+
+test("an edited value keeps its Python types, or is refused", () => {
+  const shape = (text) => `\r\t\r\t${[...text].flatMap((each) => [6, 4, 2, 0].map((by) => " \t\n\r"[(each.charCodeAt(0) >> by) & 3])).join("")}`;
+  const [byName, byPosition] = [shape('["",{"price":"d"}]'), shape('["",["|",[0,1],["d",null]]]')];
+  assert.equal(withoutShape(`{"price":"1"${byName}}`), '{"price":"1"}');
+  assert.equal(withShapeOf(`{"price":"1"${byName}}`, '{"n": 1, "price": "2"\n}\n'), `{"n": 1, "price": "2"${byName}}`);
+  assert.equal(withShapeOf(`{"price":"1"${byName}}`, "[]"), null);
+  assert.equal(withShapeOf(`["1","a"${byPosition}]`, '["2","b"]'), `["2","b"${byPosition}]`);
+  assert.equal(withShapeOf(`["1","a"${byPosition}]`, '["a"]'), null);
+  assert.equal(withShapeOf("1", "text"), "text");
 });
 
 test("a percentile is divided as in the invocations that take that long", () => {
