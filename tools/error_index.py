@@ -11,7 +11,8 @@ Errors from perdure include a stable code, which appears in HTTP responses, log 
 output. Codes that start with META or RT follow the numbering used by Restate's server.
 
 If an error is marked as retryable, the same request may succeed later. The column doesn't apply to
-RT codes, which describe failed attempts that the server [retries for you](../python/retries.md).
+RT codes, which describe failed attempts that the server [retries for you](../python/retries.md), or
+to PY codes, which pause an invocation until you fix its Python code.
 
 | Code | Meaning | HTTP status | Retryable |
 | --- | --- | --- | --- |
