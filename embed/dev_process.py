@@ -177,7 +177,7 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
     with suppress(TimeoutError, TerminalError, Unreachable):  # the engine will detect any mismatch
         async with (
             asyncio.timeout(_COMPARE_S),
-            Client(admin_url) as client,
+            Client(admin_url, admin_url=admin_url) as client,
             aclosing(fetch_journals(client, IN_FLIGHT)) as journals,
         ):
             async for invocation, recording in journals:
@@ -275,7 +275,7 @@ async def _resume_faults(admin_url: str) -> None:
     from perdure.sdk.errors import TerminalError, Unreachable
 
     with suppress(TimeoutError, TerminalError, Unreachable):  # they can still be resumed by hand
-        async with asyncio.timeout(_COMPARE_S), Client(admin_url) as client:
+        async with asyncio.timeout(_COMPARE_S), Client(admin_url, admin_url=admin_url) as client:
             for page in _RESUMED_PAGES:
                 for invocation in await client.list(status="paused", error=f"[{page}]"):
                     await invocation.resume()

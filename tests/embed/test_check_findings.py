@@ -82,6 +82,15 @@ def test_each_edit_has_one_finding_whose_remedy_works(releases):
         assert releases.check(**edit | remedy) == [], edit
 
 
+def test_code_that_would_pause_is_found_before_it_is_deployed(releases):
+    releases.serve(purchases=2)
+    body = f"import uuid; uuid.uuid4(); {BODY}"
+    for is_strict, severity in ((False, "warning"), (True, "error")):
+        (finding,) = releases.check(body=body, is_strict=is_strict)
+        assert (finding.kind, finding.severity, finding.count) == ("fault", severity, 2)
+        assert "PY0002" in finding.remedy
+
+
 def test_isolated_findings_contain_no_values(releases):
     releases.serve(carts=1)
     state = {"fields": "note = state(0); parts = mapping(Literal['tea'])"}

@@ -9,7 +9,7 @@ from functools import partial
 
 import pydantic
 import pytest
-from tests.integrations.differential.harness import agrees, reports
+from tests.integrations.differential.harness import agrees
 from tests.integrations.differential.steps import echo
 
 from perdure import Object, Service, handler, invocation, running, signal, state, step
@@ -54,10 +54,10 @@ def test_default_factory_in_a_signal(side):
 @pytest.mark.parametrize(
     "factory", [uuid.uuid4, time.time, random.random, partial(datetime.now, UTC)]
 )
-@reports("defaults aren't stored", "assign")
+@agrees
 def test_unstable_default_of_state(side, factory):
     class Cart(Object):
-        token = state(factory=factory)  # reported
+        token = state(factory=factory)
 
         @handler
         async def read(self) -> str:
@@ -66,7 +66,7 @@ def test_unstable_default_of_state(side, factory):
     side.serve(Cart)
 
     async def main(name):
-        return await Cart(name).read() if side.is_durable else str(factory())
+        return not side.is_durable or await Cart(name).read() == await Cart(name).read()
 
     return main
 

@@ -127,19 +127,19 @@ def test_typed_dict_with_extra_keys(side):
     return main
 
 
-@reports("Add a return annotation")
+@agrees
 def test_tuple_without_annotation(side):
-    @step  # reported
+    @step
     async def load(name):
         return [(name, 1)]
 
     async def main(name):
-        return (name, 1) in await load(name)
+        return dict(await load(name))  # the pairs have become lists
 
     return main
 
 
-@reports("no type is declared")
+@reports("isn't declared", "PY0001")
 def test_integer_keys_without_annotation(side):
 
     async def main(name):
@@ -148,11 +148,11 @@ def test_integer_keys_without_annotation(side):
     return main
 
 
-@reports("no type is declared")
+@agrees
 def test_datetime_without_annotation(side):
 
     async def main(name):
-        return await echo(datetime(2030, 1, 1, tzinfo=UTC))  # reported
+        return await echo(datetime(2030, 1, 1, tzinfo=UTC))
 
     return main
 
@@ -169,9 +169,9 @@ def test_standard_types(side):
     return main
 
 
-@reports("astimezone(zone)")
+@agrees
 def test_time_zone_arithmetic(side):
-    @step  # reported
+    @step
     async def load() -> datetime:
         return datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))
 

@@ -170,6 +170,18 @@ def test_code_that_the_journal_is_past_is_not_refused(durable):
     assert program.run.result is None
 
 
+def test_status_groups_the_pauses_by_their_line(durable):
+    async def body():
+        await do(uuid.uuid4())
+
+    program = Program(durable, body)
+    for run in (program.run, durable.start(program.handler)):
+        assert_stops(run, "PY0002")
+    status = durable._do(durable._engine.admin.request("GET", "/perdure/cluster", b"", {})).decode()
+    line = body.__code__.co_firstlineno + 1
+    assert f"at least 2 invocations of Shop/buy because of PY0002 at test_stops.py:{line}" in status
+
+
 def test_other_code_gets_the_originals(durable):
     _ = Program(durable, lambda: do(1)).run.result
     assert type(time.time) is type(datetime.now) is type(random.random) is type(len)
@@ -587,6 +599,25 @@ def test_step_that_changes_a_held_argument_is_recorded_and_stops(durable, functi
     assert_stops(run, rf"in {function.__name__}, (modified|read only part).*PY0006")
     durable.client.invocation(buy, run.id).resume()
     assert run.result is not None and done.count("discount") <= 1
+
+
+def test_once_step_that_changes_an_argument_is_not_repeated(durable, tmp_path):
+    def connect():
+        return closing(sqlite3.connect(tmp_path / "shop.db"))
+
+    perdure.create_step_table(connect)
+
+    @step(once=connect)
+    def sell(db, part: Part) -> None:
+        discount.__wrapped__(part)
+
+    async def body():
+        await sell(part := Part(5))
+        return part.left
+
+    program = Program(durable, body)
+    assert_stops(program.run, "PY0006")
+    assert program.resume(body) == 5 and done == ["discount"]
 
 
 def test_step_may_change_an_argument_that_the_handler_has_dropped(durable):

@@ -1,11 +1,17 @@
-"""The exact bytes that release 0.5.0 stored. Journals, state and pickles depend on them.
+"""The exact bytes that releases have stored. Journals, state and pickles depend on them.
 
 Never change an expected value here: add a new marker instead, and keep reading the old ones.
 """
 
 import pickle
 from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from math import inf
+from pathlib import PurePosixPath
+from typing import Any
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import httpx
 import pytest
@@ -15,6 +21,7 @@ from perdure import RetryLater, Rewind, Started, StepFailed, TerminalError
 from perdure.sdk.errors import Failure
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
+from perdure.sdk.serialization.markers import add_shape
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.streams import StreamClosed
 
@@ -73,6 +80,42 @@ def test_typed_values(hint, value, stored):
     codec = codec_for(hint)
     assert codec.encode(value) == stored
     assert codec.decode(stored) == value
+
+
+def test_shape_is_written_as_whitespace():
+    assert add_shape(b"1", b'"d"') == b"1\r\t\r\t \n \n\t\n\t  \n \n"
+    assert add_shape(b"[1]", b"0") == b"[1\r\t\r\t \r  ]"
+
+
+@pytest.mark.parametrize(
+    ("value", "content", "shape"),
+    [
+        (Decimal("1.50"), b'"1.50"', b'"d"'),
+        (date(2027, 1, 8), b'"2027-01-08"', b'"D"'),
+        (time(9, 30), b'"09:30:00"', b'"t"'),
+        (timedelta(seconds=1), b'"PT1S"', b'"p"'),
+        (
+            datetime(2027, 1, 8, tzinfo=ZoneInfo("Europe/Paris")),
+            b'"2027-01-08T00:00:00+01:00"',
+            b'"TEurope/Paris"',
+        ),
+        (UUID(int=1), b'"00000000-0000-0000-0000-000000000001"', b'"u"'),
+        (PurePosixPath("/a"), b'"/a"', b'"P"'),
+        (b"\xff", b'"/w=="', b'"b"'),
+        ({"a"}, b'["a"]', b'["{",null]'),
+        (frozenset([1]), b"[1]", b'["}",null]'),
+        (
+            [{"price": Decimal(1)}, {"price": None}],
+            b'[{"price":"1"},{"price":null}]',
+            b'["",["",{"price":"d"}]]',
+        ),
+        ([1, Decimal(1)], b'[1,"1"]', b'["",["|",[0,1],[null,"d"]]]'),
+    ],
+)
+def test_shapes(value, content, shape):
+    codec = codec_for(Any, Use.STEP_RESULT)
+    assert codec.encode(value) == add_shape(content, shape)
+    assert repr(codec.decode(add_shape(content, shape))) == repr(value)
 
 
 def test_marked_fields_stay_unset():

@@ -151,7 +151,9 @@ def _retries(service: Service, ledger: Ledger) -> None:
 
     @service.handler
     async def retry_after(key: str) -> None:
-        if ledger.add(key, str(int(time.time() * 1000))) == 1:
+        with asyncio.get_running_loop().hidden():  # each attempt needs its own reading
+            now_ms = int(time.time() * 1000)
+        if ledger.add(key, str(now_ms)) == 1:
             raise RetryLater(0.3)
 
     @service.handler(

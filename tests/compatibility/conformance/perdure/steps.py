@@ -94,7 +94,7 @@ def _many_steps(steps: Service, ledger: Ledger) -> None:
         attempt = ledger.add(key)
         if attempt == 2:
             await asyncio.sleep(0.01)
-        value = await step(lambda: f"attempt {attempt}", name="recorded")()
+        value = await step(lambda: f"attempt {ledger.count(key)}", name="recorded")()
         if attempt == 1:
             raise ValueError("the first attempt fails after its step")
         return value
