@@ -1,17 +1,20 @@
 """A step sees its handler's language, time zone and other values of asgiref's ``Local``."""
 
 import asyncio
+import uuid
 from zoneinfo import ZoneInfo
 
 import pytest
 from asgiref.local import Local
 from django.core.cache import caches
-from django.db import connections
+from django.db import connections, models
 from django.utils import timezone, translation
+from django.utils.crypto import get_random_string
 
 from perdure import Embedded, Retry, Service, current_step, step, sync
 from perdure.django.testing import real_processes
 from perdure.sdk.steps.django_locale import read_locale
+from perdure.testing import Stuck
 
 request = Local()
 PARIS = ["lundi", "Europe/Paris", "acme"]
@@ -121,3 +124,17 @@ def test_parallel_steps_share_no_cache_or_connection(durable):
     durable.run(send)
     assert steps[0] is not steps[2]
     assert not {*map(id, handlers)} & {*map(id, steps)}
+
+
+@pytest.mark.parametrize(
+    "draw",
+    [lambda: get_random_string(6), lambda: models.UUIDField(default=uuid.uuid4).get_default()],
+)
+def test_random_value_from_django_stops_the_handler(durable, draw):
+    @Service("Mail", elsewhere=True).handler
+    async def send() -> str:
+        return str(draw())
+
+    durable.serve(send.service)
+    with pytest.raises(Stuck, match="PY0002"):
+        _ = durable.run(send).result
