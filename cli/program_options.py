@@ -31,7 +31,7 @@ concurrency_option = click.option(
     metavar="N",
     type=click.IntRange(1),
     help="Maximum number of concurrent steps per worker.  "
-    f"[env var: {CONCURRENCY_VARIABLE}; default: 64 threads, unlimited async steps]",
+    f"[env var: {CONCURRENCY_VARIABLE}; default: 64 threads, 100 async steps per handler]",
 )
 _OPTIONS = (
     click.argument(

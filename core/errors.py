@@ -815,6 +815,16 @@ class ChangedCopy(AttemptError):
     title = "a step changed its argument"
 
 
+class UnorderedSteps(AttemptError):
+    code = "PY0007"
+    title = "steps would run out of order"
+
+
+class BlockedCleanup(AttemptError):
+    code = "PY0008"
+    title = "a cancelled handler fails before it can clean up"
+
+
 class SelfCall(AttemptError):
     code = "CALL0001"
     title = "possible deadlock: a handler is calling its own object"

@@ -3,6 +3,7 @@
 NEEDS_CORRECTION = 572
 """The code for any cause that has none of its own."""
 UNTYPED_VALUE, NONDETERMINISM, SIDE_EFFECT, LOST_CHANGE, EARLY_EXIT, CHANGED_COPY = range(574, 580)
+UNORDERED_STEPS, BLOCKED_CLEANUP = range(580, 582)
 
 PAGES = {
     UNTYPED_VALUE: "PY0001",
@@ -11,6 +12,8 @@ PAGES = {
     LOST_CHANGE: "PY0004",
     EARLY_EXIT: "PY0005",
     CHANGED_COPY: "PY0006",
+    UNORDERED_STEPS: "PY0007",
+    BLOCKED_CLEANUP: "PY0008",
 }
 """The page of the error catalogue for each code."""
 CORRECTIONS = frozenset((NEEDS_CORRECTION, *PAGES))

@@ -70,8 +70,8 @@ _SECTIONS = {
         "UndecodablePayload OutsideStep OutsideHandler",
     ),
     "Testing": (
-        "pytest provides the fixtures automatically. Import these types from `perdure.testing`.",
-        "Durable AsyncDurable Run Stub Stuck ReplayDiffers",
+        "pytest provides the fixtures automatically. Import the rest from `perdure.testing`.",
+        "Durable AsyncDurable Run Stub Stuck ReplayDiffers real_processes",
     ),
     "Synchronous handlers": (
         "`perdure.sync` provides the API for handlers that are written without `await`. The names "
@@ -85,7 +85,7 @@ _SECTIONS = {
         "Import these from `perdure.django`.",
         "django.Backend django.task_options django.run_task django.arun_task django.start_task "
         "django.TaskFailed django.as_call django.SyncDjangoClient django.DjangoClient "
-        "django.SentMessage django.testing.real_processes",
+        "django.SentMessage",
     ),
     "AI agents": (
         "Each adapter is a module in `perdure.ai`, and requires the extra for its framework.",
@@ -116,7 +116,7 @@ _RETURNED = {
     "sdk.client.sync_client": "SyncCall SyncStarted SyncListed",
     "sdk.client.sync_schedules": "SyncSchedules",
     "sdk.client.sync_selection": "SyncSelection",
-    "testing": "Durable AsyncDurable Run Stub Stuck ReplayDiffers",
+    "testing": "Durable AsyncDurable Run Stub Stuck ReplayDiffers real_processes",
 }
 _MODULE_OF = {name: module for module, names in _RETURNED.items() for name in names.split()}
 _WITHOUT_CONSTRUCTOR = (

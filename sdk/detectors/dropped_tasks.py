@@ -1,6 +1,6 @@
-"""Warns about the program's tasks that are still running when their handler ends.
+"""Warns about the program's tasks that are still waiting when their invocation ends.
 
-On a long-lived event loop they would finish in the background, but a handler's loop ends with it.
+Such a task is asleep, waits for a signal, or has run out of time (see ``remaining_tasks``).
 ``awaited`` only knows whether a task was ever awaited, and only in strict mode.
 """
 
@@ -12,11 +12,11 @@ from perdure.sdk.runtime.asyncio_internals import (
     callbacks_of,
     dependent_of,
     error_of,
-    listeners_of,
     outer_of,
     waiter_of,
 )
-from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
+from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask, wraps_future
+from perdure.sdk.runtime.remaining_tasks import serves_lost_race
 from perdure.sdk.runtime.waiting import has_lost_race
 from perdure.sdk.source_location import UNKNOWN_LINE, find_waiting_line
 
@@ -35,7 +35,7 @@ def warn_of_dropped_tasks(loop: DurableLoop, main: "asyncio.Task[Any]") -> None:
             advice = "Await the task after cancelling it, so that it can clean up"
         warn_of_mistake(
             "dropped-task",
-            f"the task at {location} is still running when the handler ends, so it will never "
+            f"the task at {location} is still waiting when the invocation ends, so it will never "
             f"finish. {advice}",
         )
 
@@ -45,9 +45,8 @@ def _find_location(task: DurableTask[Any]) -> str | None:
     if (location := find_waiting_line([task])) != UNKNOWN_LINE:
         return location
     # ``create_task(mail())`` wraps a step in a coroutine of the loop. A call finishes anyway.
-    frame, waiter = getattr(task.get_coro(), "cr_frame", None), waiter_of(task)
-    is_wrapper = frame is not None and frame.f_globals["__name__"] == DurableLoop.__module__
-    if not is_wrapper or not isinstance(waiter, DurableFuture) or has_lost_race(task):
+    waiter = waiter_of(task)
+    if not wraps_future(task) or not isinstance(waiter, DurableFuture) or has_lost_race(task):
         return None
     return None if waiter.is_call or waiter.signal is not None else waiter.place or None
 
@@ -55,22 +54,10 @@ def _find_location(task: DurableTask[Any]) -> str | None:
 def _loses_work(task: DurableTask[Any], has_failed: bool) -> bool:
     if task.cancelling() or task.is_shielded:
         return True
-    if _serves_lost_race(task):  # the handler has chosen to continue without it
+    if serves_lost_race(task):  # the handler has chosen to continue without it
         return False
     callbacks = callbacks_of(task)
     if any(isinstance(dependent_of(each), asyncio.Task) for each in callbacks):
         return False  # the task that awaits this one is reported instead
     # A handler that lets the error of a ``gather`` propagate has no use for the other results.
     return not (has_failed and any(outer_of(each) is not None for each in callbacks))
-
-
-def _serves_lost_race(task: DurableTask[Any]) -> bool:
-    """Returns whether a task has lost a race, or is awaited by something that has."""
-    futures: list[asyncio.Future[Any]] = [task]
-    for future in futures:
-        callbacks = callbacks_of(future)
-        if has_lost_race(future) or (hasattr(future, "_was_in_race") and not callbacks):
-            return True
-        listeners = (each for callback in callbacks for each in listeners_of(callback))
-        futures += [each for each in listeners if each not in futures]
-    return False

@@ -30,6 +30,7 @@ class Timers(msgspec.Struct):
     """The timers of one attempt that have neither fired nor been cancelled."""
 
     completions: dict[asyncio.TimerHandle, int] = {}
+    owners: dict[int, int] = {}  # the number of the task that set a timer, by its completion ID
     latest_long: int = -1  # the completion ID of the latest timer longer than ``LONG_TIMER_MS``
     due_times: set[float] = set()  # of all timers so far, in loop time
 
@@ -48,11 +49,15 @@ class Timers(msgspec.Struct):
         else:
             timer = asyncio.TimerHandle(when, *call)
         self.completions[timer] = completion
+        if (task := attempt.loop.running_task) is not None:
+            self.owners[completion] = hash(task)
         if delay_s * 1000 > LONG_TIMER_MS:
             self.latest_long = completion
 
         def fire(_: Notification) -> None:
-            if self.completions.pop(timer, None) is not None:
+            is_admitted = attempt.remaining is None or attempt.remaining.admits_timer(completion)
+            self.owners.pop(completion, None)
+            if self.completions.pop(timer, None) is not None and is_admitted:
                 attempt.loop.fire(timer)
 
         attempt.listen(completion, fire)
@@ -62,6 +67,7 @@ class Timers(msgspec.Struct):
         """Stops waiting for a cancelled timer."""
         completion = self.completions.pop(timer, None)
         if completion is not None:
+            self.owners.pop(completion, None)
             attempt.forget_result(completion)
 
 

@@ -29,6 +29,7 @@ from perdure.sdk.runtime.asyncio_internals import (
     dependent_of,
     is_idle_iterator,
     is_shield_bookkeeping,
+    listeners_of,
     outer_of,
     sleeper_of,
     task_of,
@@ -211,8 +212,28 @@ def find_unattended(future: _Future) -> _Future | None:
     return None
 
 
+def find_listeners(future: _Future) -> list[_Future]:
+    """Returns the unfinished futures that a future may wake, even as one side of a race."""
+    listeners = (each for callback in callbacks_of(future) for each in listeners_of(callback))
+    return [each for each in listeners if not each.done()]
+
+
+def walk_listeners(future: _Future) -> Iterator[_Future]:
+    """Yields a future, and everything that is waiting for it, however indirectly."""
+    pending, seen = [future], {id(future)}
+    for each in pending:
+        yield each
+        for listener in find_listeners(each):
+            if id(listener) not in seen:
+                seen.add(id(listener))
+                pending.append(listener)
+
+
 def has_lost_race(future: _Future) -> bool:
-    """Returns whether ``wait``, ``shield`` or ``as_completed`` has moved on without a future."""
+    """Returns whether ``wait``, ``shield`` or ``as_completed`` has moved on without a future.
+
+    Replays depend on the answer; see ``remaining_tasks``.
+    """
     return getattr(future, "_has_lost_race", False) or any(
         map(is_idle_iterator, callbacks_of(future))
     )

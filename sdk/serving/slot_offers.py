@@ -108,6 +108,7 @@ def read_status(slots: Slots, registry: Registry, is_draining: bool, now_ms: int
     total, threads = slots.total, slots.threads
     without_thread = max(threads.running - (threads.size or 0), 0)
     running_count = max(total.running - without_thread, 0)
+    full_defaults = {name: limit for name, limit in slots.defaults.items() if limit.is_full}
     return WorkerStatus(
         running_steps=running_count,
         waiting_steps=len(slots.waiting) + without_thread,
@@ -118,7 +119,7 @@ def read_status(slots: Slots, registry: Registry, is_draining: bool, now_ms: int
         is_draining=is_draining,
         services={
             name: ServiceSlots(limit.running, limit.size)
-            for name, limit in slots.services.items()
+            for name, limit in (slots.services | full_defaults).items()
             if limit.size is not None
         },
         abandoned_steps=sorted(+slots.abandoned),

@@ -211,7 +211,7 @@ def check_not_stubbed(target: object) -> None:
     if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
         raise PauseForPeople(
             f"{name} is stubbed, but stubs don't reach the process of a step with process=True. "
-            f"Stub step {current_step().name} instead, or call `durable.run_processes_in_threads()`"
+            f"Stub step {current_step().name} instead, or run it outside `real_processes()`"
         )
 
 

@@ -32,8 +32,6 @@ _FIND_NAME = {
 
 embedded_urls = dict[object, list[str]]()
 """The URLs of the engines that are running in this process."""
-real_process_blocks = list[object]()
-"""One item for each open ``real_processes`` block."""
 
 
 def is_django_test() -> bool:

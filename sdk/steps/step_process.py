@@ -11,8 +11,8 @@ import pickle
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -40,7 +40,26 @@ _RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
 _MAIN = "from perdure.sdk.steps.step_child import main; main()"
 _CAN_FORK = sys.platform == "linux"  # the system libraries of macOS don't survive a fork
 _LAST_RECORDS_S = 1.0  # how long to wait for a cancelled step's remaining log records
+_real_process_blocks = list[None]()  # one item for each open ``real_processes`` block
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
+
+
+@contextmanager
+def real_processes() -> Iterator[None]:
+    """Runs ``process=True`` steps in real processes, so that you can test crashes and timeouts.
+
+        with real_processes():
+            run = durable.run(convert, "crashes-the-parser.pdf")
+
+    Otherwise, tests run these steps in threads. A real process imports your code again, so it
+    doesn't see the test's mocks and stubs. In a Django test, it gets the test's settings, but no
+    database. Its email, tasks, caches and storages stay in its own memory.
+    """
+    _real_process_blocks.append(None)
+    try:
+        yield
+    finally:
+        _real_process_blocks.pop()
 
 
 async def run_in_process(
@@ -49,12 +68,13 @@ async def run_in_process(
     """Runs one attempt of a step in a new process, and returns the step's result.
 
     This waits for the process to exit. A process that lingers after the step has ended is killed.
-    Tests can use the current process instead, as Django's do by default (see ``_run_in_test``).
+    Tests use the current process instead, unless they are in ``real_processes`` (see
+    ``_run_in_test``).
     """
     function = step.function  # `call.func` may be a copy
     is_django_test = django_tests.is_django_test()
     prefers_thread = is_django_test or not attempt.handler_attempt.steps.hooks.starts_processes
-    if prefers_thread and not django_tests.real_process_blocks:
+    if prefers_thread and not _real_process_blocks:
         return await _run_in_test(attempt, function, split_call(call), run_async)
     test_settings = django_tests.pack_overrides() if is_django_test else None
     slots = _slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(STEP_PROCESSES_MAX))

@@ -9,7 +9,7 @@ from functools import partial, wraps
 import pytest
 
 from perdure import Object, Retry, Service, Workflow, handler, resource, step, sync
-from perdure.testing import Stuck
+from perdure.testing import Stuck, real_processes
 
 
 @dataclass
@@ -211,19 +211,17 @@ def test_stub_of_a_handler_that_is_not_served_is_rejected(durable):
 @pytest.mark.parametrize("kind", ["step", "resource"])
 def test_process_refuses_to_run_what_is_stubbed(durable, kind):
     durable.stub(database if kind == "resource" else Bank.refund, "stubbed")
-    with pytest.raises(Stuck, match="stubs don't reach"):
+    with real_processes(), pytest.raises(Stuck, match="stubs don't reach"):
         _ = durable.run(isolate, kind).result
 
 
 @pytest.mark.parametrize("kind", ["step", "resource"])
 def test_stubs_reach_a_process_step_that_runs_in_a_thread(durable, kind):
-    durable.run_processes_in_threads()
     durable.stub(database if kind == "resource" else Bank.refund, "stubbed")
     assert durable.run(isolate, kind).result == "stubbed"
 
 
 def test_mocks_reach_a_process_step_in_an_async_test(durable_async, monkeypatch):
-    durable_async.run_processes_in_threads()
     monkeypatch.setitem(globals(), "database", lambda: "mocked")
     assert asyncio.run(durable_async.run(isolate, "resource")).result == "mocked"
 

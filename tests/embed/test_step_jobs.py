@@ -1,4 +1,4 @@
-"""Only a saga, a cancellation and a kill wait for a stopped step's thread pool jobs."""
+"""Only a saga, a retry, a cancellation and a kill wait for a stopped step's thread pool jobs."""
 
 import asyncio
 import threading
@@ -435,3 +435,21 @@ def test_next_call_of_a_key_waits_for_a_job(payments, ending):
         getattr(first, ending)()
         second.result()
     assert payments.events == ["charged", "refunded"]
+
+
+def test_retry_waits_for_the_thread_of_an_attempt_that_timed_out():
+    payments = Payments()
+
+    @step(timeout=_SOON_S, retry=Retry(first=0.001))
+    async def store() -> None:
+        if not payments.started.is_set():
+            await payments.charge()
+        payments.events.append("retried")
+
+    @Service("Uploads", elsewhere=True).handler
+    async def save() -> None:
+        await store()
+
+    with Embedded(None, save.service) as engine:
+        engine.call(save)
+    assert payments.events == ["charged", "retried"]

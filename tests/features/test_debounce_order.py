@@ -75,9 +75,9 @@ def test_scheduled_run_waits_too(durable: Durable, monkeypatch: pytest.MonkeyPat
     durable.start(reindex, "a", "manual")
     # Intervals are aligned to the clock, so the first run may be due immediately.
     schedules.create("often", 25, reindex, "a", "planned")
-    durable.advance(seconds=59)
+    durable.advance(seconds=50)
     assert events == ["begin manual"]
-    durable.advance(seconds=95)
+    durable.advance(seconds=104)
     assert events[1:] == ["end manual", "begin planned", "end planned", "begin planned"]
     schedules.delete("often")
 

@@ -65,6 +65,12 @@ async def times_out_with_anyio() -> None:
         await book(TerminalError("sold out"))
 
 
+async def times_out() -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(5):
+            await book(TerminalError("sold out"))
+
+
 async def closes_a_generator() -> None:
     async def bookings():
         async with Saga() as saga:
@@ -100,8 +106,7 @@ def start(durable, function, **options):
         (catches_synchronously, "@handler(final=ValueError)"),
         (catches_and_continues, "@handler(final=ValueError)"),
         (abandons_and_continues, "before continue_as_new"),
-        (cancels_with_anyio, "was interrupted"),
-        (times_out_with_anyio, "was interrupted"),
+        (times_out, "was interrupted"),
         (closes_a_generator, "neither finished nor compensated"),
     ],
 )
@@ -114,9 +119,13 @@ def test_skipped_compensation_is_flagged(durable, function, advice) -> None:
     assert "slow_refund" in report and "at test_incomplete_sagas.py:" in report and advice in report
 
 
-@pytest.mark.parametrize(("function", "count"), [(catches, 1), (continues_in_the_block, 0)])
+@pytest.mark.parametrize(
+    ("function", "count"),
+    [(catches, 1), (cancels_with_anyio, 1), (times_out_with_anyio, 1), (continues_in_the_block, 0)],
+)
 def test_complete_saga_is_not_flagged(durable, function, count) -> None:
     run = start(durable, function, final=ValueError)
+    durable.advance(days=1)
     assert (run.describe().has_incomplete_saga, len(refunds)) == (False, count)
     assert [*durable.client.list(saga="incomplete")] == []
     with pytest.raises(ValueError, match="must be 'incomplete'"):
@@ -160,8 +169,10 @@ def test_reason_shows_that_no_cleanup_ran(durable, is_failing, has_saga) -> None
     run.cancel()
     durable.advance(seconds=100)
     sentence = admin(durable, "GET", f"/perdure/invocations/{run.id}/why")["sentence"]
-    assert sentence.startswith("cancelled on request")
-    assert ("no cleanup ran" in sentence) == is_failing
+    is_paused = is_failing and not has_saga
+    assert sentence.startswith("being cancelled" if is_paused else "cancelled on request")
+    assert ("PY0008" in sentence) == is_paused
+    assert ("no cleanup ran" in sentence) == (is_failing and has_saga)
     assert len(refunds) == has_saga + (not is_failing)
 
 

@@ -224,14 +224,13 @@ def test_task_that_runs_when_the_handler_ends_gives_a_warning(durable: Durable) 
     (text,) = {str(each.message) for each in found}
     line = leave_tasks.function.__code__.co_firstlineno + 6
     assert text.startswith(
-        f"test_mistakes.py:{line} in leave_tasks starts a task that is still running when"
+        f"test_mistakes.py:{line} in leave_tasks starts a task that is still waiting when"
     )
 
 
-def test_steps_of_a_forgotten_group_are_an_error(durable: Durable) -> None:
-    durable.stub(charge, "payment")
-    with pytest.raises(Stuck, match=r"in forget_group calls step charge without awaiting"):
-        assert durable.run(forget_group, "4242").result
+def test_steps_of_a_forgotten_group_run(durable: Durable) -> None:
+    stub = durable.stub(charge, "payment")
+    assert (durable.run(forget_group, "4242").result, len(stub.calls)) == ("done", 2)
 
 
 @bank.handler

@@ -180,10 +180,10 @@ def test_a_saga_that_was_killed_during_a_refund_is_left_to_a_person() -> None:
     assert play(call, s.Manage("kill", 2, after=2)) == ["book"]
 
 
-def test_a_shielded_block_finishes_when_its_cancelled_saga_is_resumed() -> None:
-    shielded = t.Shield(4, (t.Call(5, (t.Sleep(6, 2),)), t.Check(7)))
+def test_a_shielded_block_finishes_although_its_saga_fails_to_compensate() -> None:
+    shielded = t.Shield(4, (t.Call(5, (t.Sleep(6, 2),)), t.Write(7)))
     call = t.Call(1, (t.Saga(2, (t.Book(3, refund=BROKEN), shielded)),))
-    assert play(call, s.Manage("cancel", 1, after=0.3)) == ["book", "refund"]
+    assert play(call, s.Manage("cancel", 1, after=0.3)) == ["book", "write"]
 
 
 def test_a_rerun_does_not_overtake_the_refund_of_a_grandchild() -> None:

@@ -17,6 +17,7 @@ from tests.simulation.harness.product.single_node import SingleNode
 
 from perdure import Retry
 from perdure.sdk.runtime import waiting
+from perdure.sdk.runtime.remaining_tasks import RemainingTasks
 from perdure.sdk.runtime.sagas.saga_scopes import SagaScopes
 from perdure.sdk.runtime.threads import HandlerThread
 
@@ -56,6 +57,18 @@ def test_the_oracle_predicts_effects_and_their_times() -> None:
 def test_a_difference_is_noticed(mutation: AbstractContextManager[object]) -> None:
     with mutation:
         assert [*simulate(TRIP).violations] == [AGREES]
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_the_oracle_knows_which_tasks_outlast_a_handler(is_caught: bool) -> None:
+    shielded = t.Shield(4, (t.Write(5, t.Step(2)), t.Write(6, t.Step(2))))
+    plain = t.Sequence(7, (t.Write(8, t.Step(3)), t.Write(9, t.Step(2))))
+    gather = t.Gather(3, (shielded, plain, t.Check(10, t.Step(1, "declined"))))
+    scenario = scenario_of(t.Try(2, (gather,)) if is_caught else gather)
+    assert len(Prediction(scenario.stories[0]).world.effects) == (4 if is_caught else 3)
+    assert_agreement(scenario)
+    with patch.object(RemainingTasks, "are_working", False):
+        assert [*simulate(scenario).violations] == [AGREES]
 
 
 def test_a_race_that_latency_decides_is_not_counted() -> None:

@@ -50,6 +50,7 @@ class ListedWorker(msgspec.Struct, kw_only=True):
     - `is_in_server` is true if the handlers run in the server's own process, as with `perdure dev`.
     - `running_steps` and `waiting_steps` are omitted if the worker didn't respond.
     - `concurrency` is omitted if the worker is limited only by its number of threads.
+    - `services` also lists each `Service/handler` that has reached the default for async steps.
     - `services` and `oldest_step` require permission to see all services.
     """
 

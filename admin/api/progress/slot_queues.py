@@ -47,13 +47,14 @@ def _find_rivals(
 ) -> SlotHolders | None:
     """Returns the invocations that hold the slots for which a handler is waiting.
 
-    Workers report whether a service's limit or their overall limit is reached. For other limits,
-    such as the number of threads, the most closely related invocations are taken to be the holders.
+    Workers report whether a handler's, a service's or their overall limit is reached. For other
+    limits, such as the number of threads, the most closely related invocations are taken to be the
+    holders.
     """
     service, _, name = handler.partition("/")
     route = context.registry.catalogue.latest(service, name)
     deployment = route.deployment_id if route is not None else ""
-    if limit := find_limit(deployment, service):
+    if limit := find_limit(deployment, handler):
         return holders.get(limit)
     return (
         holders.get(("handler", handler))
@@ -63,13 +64,16 @@ def _find_rivals(
 
 
 def _find_full_limit(
-    statuses: list[tuple[WorkerInfo, WorkerStatus]], deployment: str, service: str
+    statuses: list[tuple[WorkerInfo, WorkerStatus]], deployment: str, handler: str
 ) -> SlotKey | None:
     workers = [
         each
         for worker, each in statuses
         if not each.is_draining and worker.deployment == deployment
     ]
+    if any(handler in each.services for each in workers):
+        return "handler", handler
+    service = handler.partition("/")[0]
     limits = [each.services[service] for each in workers if service in each.services]
     if limits and all(each.running_steps >= each.concurrency for each in limits):
         return "service", service

@@ -24,6 +24,7 @@ from perdure.sdk.runtime.handler_attempt import (
     running_handler_attempt,
 )
 from perdure.sdk.runtime.sagas.abandoned_sagas import AbandonedSagas, Operation
+from perdure.sdk.runtime.sagas.anyio_scopes import shield_from_anyio
 from perdure.sdk.runtime.sagas.cancelled_faults import CancelledFaults
 from perdure.sdk.runtime.sagas.group_faults import GroupFaults
 from perdure.sdk.runtime.sagas.saga_reports import SagaReports
@@ -165,7 +166,8 @@ class SagaScopes:
         attempt.cancellation.raise_shield()
         was_protected, task.is_protected = task.is_protected, True
         try:
-            yield
+            with shield_from_anyio(attempt, task):
+                yield
         finally:
             task.is_protected = was_protected
             del self._cleanups[scope]

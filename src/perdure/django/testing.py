@@ -3,8 +3,7 @@
 import json
 import os
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -18,25 +17,9 @@ from perdure.sdk.steps import django_tests
 from perdure.sdk.steps.django_tests import find_real_databases, identify_database, is_django_test
 from perdure.sdk.steps.once.database import TABLE
 from perdure.sdk.steps.once.table import create_step_table
+from perdure.sdk.steps.step_process import real_processes as real_processes
 
 _PYTEST_PLUGIN = "perdure.embed.testing.plugin"
-
-
-@contextmanager
-def real_processes() -> Iterator[None]:
-    """Runs ``process=True`` steps in real processes, so that you can test crashes and timeouts.
-
-        with real_processes():
-            run = durable.run(convert, "crashes-the-parser.pdf")
-
-    Otherwise, Django's tests run these steps in threads. A real process gets the test's settings,
-    but no database. Its email, tasks, caches and storages stay in its own memory.
-    """
-    django_tests.real_process_blocks.append(None)
-    try:
-        yield
-    finally:
-        django_tests.real_process_blocks.pop()
 
 
 def holds_calls(options: Mapping[str, Any]) -> bool:

@@ -6,7 +6,7 @@ from contextlib import aclosing
 import pytest
 from tests.sdk.strict_runs import run
 
-from perdure import step
+from perdure import RetryLater, step
 
 
 @step
@@ -18,6 +18,7 @@ async def remind():
         await asyncio.sleep(7200)
     finally:
         await mail()
+        await asyncio.sleep(60)
 
 
 async def read_rows():
@@ -25,14 +26,20 @@ async def read_rows():
         yield 1
     finally:
         await mail()
+        await asyncio.sleep(60)
 
 
 async def with_callback() -> None:
     asyncio.create_task(remind()).add_done_callback(id)
 
 
+@step
+async def report() -> None:
+    raise RetryLater(60)
+
+
 async def with_step() -> None:
-    asyncio.create_task(mail()).add_done_callback(id)
+    asyncio.create_task(report()).add_done_callback(id)
 
 
 async def with_unawaited_gather() -> None:
@@ -137,7 +144,7 @@ async def racing_gather() -> None:
 )
 def test_dropped_work_is_reported(handler, function, advice, caplog):
     run(handler)
-    [message] = caplog.messages
+    [message] = [each for each in caplog.messages if "will be retried" not in each]
     assert f" in {function} " in message
     assert advice in message
 

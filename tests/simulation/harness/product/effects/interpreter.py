@@ -142,7 +142,7 @@ class Interpreter(ABC):
             case "as_completed":
                 return [await each for each in asyncio.as_completed(futures)]
             case "in_turn":
-                return [await each for each in futures]
+                return [await each for each in [*map(asyncio.ensure_future, futures)]]
             case "first" if futures:
                 await asyncio.wait(futures, timeout=node.seconds, return_when="FIRST_COMPLETED")
                 return [each.result() for each in futures if each.done()]
@@ -151,8 +151,11 @@ class Interpreter(ABC):
                     return await asyncio.wait_for(asyncio.gather(*futures), node.seconds)
                 return []
 
+    def start_rival(self, node: t.Node, scope: Scope) -> asyncio.Task[None]:
+        return asyncio.create_task(self.perform(node, scope))
+
     async def wait(self, node: t.Wait, scope: Scope) -> None:
-        tasks = [asyncio.create_task(self.perform(each, scope)) for each in node.body]
+        tasks = [self.start_rival(each, scope) for each in node.body]
         if not tasks:
             return
         try:

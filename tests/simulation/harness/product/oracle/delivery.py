@@ -63,14 +63,17 @@ class PlainLoop(OrderedLoop):
         if (link := LINK.get()) is None:
             return super().call_at(when, callback, *args, context=context)
         timer = asyncio.TimerHandle(when, callback, args, self, context)
+        link.timers.append(timer)
         link.send(
-            partial(link.deliver, partial(self._fire, timer, asyncio.current_task())),
+            partial(link.deliver, partial(self._fire, link, timer, asyncio.current_task())),
             not_before=when,
         )
         return timer
 
-    def _fire(self, timer: asyncio.TimerHandle, task: asyncio.Task[Any]) -> None:
-        if not timer.cancelled():
+    def _fire(self, link: "Link", timer: asyncio.TimerHandle, task: asyncio.Task[Any]) -> None:
+        may_fire = link.admits_timer(task)
+        link.timers[:] = [each for each in link.timers if each is not timer]
+        if may_fire and not timer.cancelled():
             self.expiring = task
             timer._run()
             self.expiring = None
@@ -83,6 +86,9 @@ class Link:
         self._loop = loop
         self._stopping = set[asyncio.Task[Any]]()
         self._held: list[Message] = []
+        self.timers: list[asyncio.TimerHandle] = []  # that haven't fired
+        self.admits_timer: Callable[[asyncio.Task[Any]], bool] = bool  # takes its owner
+        self.has_news = asyncio.Event()
 
     def send(self, message: Message, not_before: float = 0) -> None:
         self.when_free(partial(self._loop.transmit, message, not_before))
@@ -91,7 +97,14 @@ class Link:
         self._loop.transmit(partial(self.when_free, message))
 
     def when_free(self, message: Message) -> None:
-        self._loop.when_idle(lambda: self._held.append(message) if self._stopping else message())
+        self._loop.when_idle(partial(self._pass_on, message))
+
+    def _pass_on(self, message: Message) -> None:
+        if self._stopping:
+            self._held.append(message)
+        else:
+            message()
+            self.has_news.set()
 
     def stop(self, step: asyncio.Task[Any]) -> None:
         """Cancels a step, and holds back all messages until it has ended."""

@@ -17,6 +17,7 @@ from tests.simulation.harness.product.effects.interpreter import Interpreter, Re
 from tests.simulation.harness.product.effects.world import Note, Run, World
 from tests.simulation.harness.product.oracle import sagas
 from tests.simulation.harness.product.oracle.delivery import LINK, Link, PlainLoop
+from tests.simulation.harness.product.oracle.leftovers import Leftovers
 from tests.simulation.harness.product.oracle.stories import Story
 
 from perdure import Cancelled, DeadlineExceeded, StepFailed, TerminalError
@@ -25,7 +26,9 @@ Outcome = Receipt | TerminalError
 _Body = Callable[["_Handler"], Awaitable[Receipt]]
 _HORIZON_S = 10_000
 _QUIET_S, _WAIT_MAX_S = 2, 10  # how long a failing handler waits for a result, and in all
+_TASKS_WAIT_S = 10  # how long a handler that has returned waits for its tasks
 _DEADLINE_MARGIN_S = 1  # how long before its deadline it stops waiting
+_FAN_IN = ContextVar[str]("fan_in")
 _IS_CLEANUP = ContextVar("is_cleanup", default=False)
 
 
@@ -76,7 +79,7 @@ class _Invocation:
             self.handler.link.deliver(lambda: self.handler.cancel())
 
     def signal(self, number: int) -> None:
-        self.handler.link.deliver(lambda: self.handler.signals.put_nowait(number))
+        self.handler.link.deliver(lambda: self.handler.receive(number))
 
     def end(self, outcome: Outcome) -> None:
         self.prediction.outcomes[self.place] = self._loop.time(), outcome
@@ -97,7 +100,7 @@ class _Handler(Interpreter):
         self._invocation, self._prediction = invocation, invocation.prediction
         self._loop, self._world = self._prediction.loop, self._prediction.world
         self.nodes, self.link, self.signals = nodes, Link(self._loop), asyncio.Queue[int]()
-        self._siblings = sagas.Siblings()
+        self._siblings, self._leftovers = sagas.Siblings(), Leftovers(self.link)
         self._steps: list[asyncio.Task[None]] = []
         self._working = set[asyncio.Task[Any]]()  # steps that are in the middle of an attempt
         self._progress, self._result_at = asyncio.Event(), 0.0
@@ -110,7 +113,13 @@ class _Handler(Interpreter):
     # --- The life of a run ------------------------------------------------------------------------
 
     def start(self) -> None:
-        self._supervisor = self._loop.create_task(self._supervise())
+        self._leftovers.supervisor = self._loop.create_task(self._supervise())
+
+    def receive(self, number: int) -> None:
+        if all(map(self._leftovers.admits, [*self.signals._getters][:1])):
+            self.signals.put_nowait(number)
+        else:
+            self.signals._getters.popleft()
 
     def cancel(self) -> None:
         self._siblings.is_cancel_pending = True
@@ -144,20 +153,13 @@ class _Handler(Interpreter):
         await self._wind_down(outcome)
 
     async def _wind_down(self, outcome: Outcome | _Continued) -> None:
-        await self._loop.end_turn()
-        siblings = self._siblings
-        has_failed = isinstance(outcome, TerminalError)
-        has_open_saga = any(has_failed or not saga.is_cleaning_up for saga in siblings.sagas)
-        if has_open_saga and not isinstance(outcome, _Continued):
-            await siblings.cancel_all()
-        await siblings.wait_for_sagas(lambda saga: saga.is_failing)
-        await asyncio.gather(*self._unconfirmed)
+        siblings, has_failed = self._siblings, isinstance(outcome, TerminalError)
+        await self._stop_work(outcome)
+        if not isinstance(outcome, _Continued):
+            await self._wait_for_tasks(outcome)
         if self._main.cancelled() and siblings.is_cancelled:
             is_clean = not siblings.has_cancellation_failed
             outcome = self._invocation.cancellation if is_clean else TerminalError("not undone")
-        for result, callee in self._calls:
-            if has_failed and siblings.is_cancelled and not result.done():
-                self._send(callee.cancel)
         self._is_over = True
         if isinstance(outcome, _Continued):
             self._continue(*outcome.args)
@@ -165,6 +167,47 @@ class _Handler(Interpreter):
         if has_failed and not self._main.cancelled():
             await self._wait_for_steps()
         self.link.send(partial(self._invocation.end, outcome))
+
+    async def _stop_work(self, outcome: Outcome | _Continued) -> None:
+        """Ends the open sagas, and cancels the calls that end with their caller."""
+        await self._loop.end_turn()
+        siblings, leftovers = self._siblings, self._leftovers
+        has_failed = isinstance(outcome, TerminalError)
+        has_open_saga = any(has_failed or not saga.is_cleaning_up for saga in siblings.sagas)
+        leftovers.awaits_sagas = True
+        if has_open_saga and not isinstance(outcome, _Continued):
+            await siblings.cancel_all()
+        await siblings.wait_for_sagas(lambda saga: saga.is_failing)
+        leftovers.awaits_sagas = False
+        await asyncio.gather(*self._unconfirmed)
+        leftovers.is_cancelled = (
+            siblings.has_received_cancel if leftovers.is_waiting else siblings.is_cancelled
+        )
+        while has_failed and leftovers.is_cancelled and self._calls:
+            result, callee = self._calls.pop(0)
+            if not result.done():
+                leftovers.dropped.add(result)
+                self._send(callee.cancel)
+
+    async def _wait_for_tasks(self, outcome: Outcome) -> None:
+        """Delays the end while the tasks that the handler has left behind are working."""
+        leftovers, limit = self._leftovers, self._loop.create_future()
+        leftovers.has_returned = not isinstance(outcome, TerminalError)
+        while not limit.done():
+            leftovers.awaited |= dict.fromkeys(self.signals._getters, "message")
+            if next(leftovers.find_work(), None) is None:
+                return
+            if not leftovers.is_waiting:
+                leftovers.begin_wait()
+                if leftovers.has_returned:
+                    self._loop.call_later(_TASKS_WAIT_S, limit.set_result, None)
+            self.link.has_news.clear()
+            await self.link.has_news.wait()
+            await self._stop_work(outcome)
+
+    def _resolve(self, future: asyncio.Future[Any], outcome: object) -> None:
+        if not future.done() and self._leftovers.admits(future):
+            (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)
 
     async def _wait_for_steps(self) -> None:
         """Holds back a failure while the remaining steps keep producing results."""
@@ -211,13 +254,14 @@ class _Handler(Interpreter):
     def _start_step(self, action: t.Action, place: str, step: t.Step) -> asyncio.Future[str]:
         result = self._loop.create_future()
         sagas.own(result.cancel, result)
+        self._leftovers.awaited[result] = "step"
 
         async def execute() -> None:
             outcome = await self._retry(action, place, step)
-            self._send(partial(self.link.deliver, partial(_resolve, result, outcome)))
+            self._send(partial(self.link.deliver, partial(self._resolve, result, outcome)))
 
         def start() -> None:
-            if not (result.done() or self._is_over):
+            if not (result.done() or self._is_over or result in self._leftovers.dropped):
                 self._steps.append(task := self._loop.create_task(execute()))
                 result.add_done_callback(lambda _: self._is_over or self.link.stop(task))
 
@@ -263,7 +307,14 @@ class _Handler(Interpreter):
 
     def _invoke(self, callee: _Invocation, is_owned: bool = True) -> asyncio.Future[Receipt]:
         confirmed, ended = self._loop.create_future(), self._loop.create_future()
-        callee.on_end = lambda outcome: self.link.deliver(partial(_resolve, ended, outcome))
+
+        def receive(outcome: Outcome) -> None:
+            if result.done() or self._leftovers.admits(result):
+                (ended.set_exception if isinstance(outcome, Exception) else ended.set_result)(
+                    outcome
+                )
+
+        callee.on_end = lambda outcome: self.link.deliver(partial(receive, outcome))
         self._send(callee.start)
         self.link.deliver(partial(confirmed.set_result, None))
 
@@ -274,6 +325,7 @@ class _Handler(Interpreter):
 
         result = asyncio.shield(ended)
         if is_owned:
+            self._leftovers.awaited[result] = "call"
             result.add_done_callback(forward_cancellation)
             sagas.own(result.cancel, ended)
             if not (_IS_CLEANUP.get() or self._siblings.is_cancelled or sagas.is_protected()):
@@ -284,12 +336,25 @@ class _Handler(Interpreter):
 
     def start_work(self, node: t.Check | t.Call, place: str) -> asyncio.Future[Any]:
         if isinstance(node, t.Check):
-            return self._start_step("check", place, node.step)
-        return self._invoke(self._prediction.make_invocation(node, place))
+            work = self._start_step("check", place, node.step)
+        else:
+            work = self._invoke(self._prediction.make_invocation(node, place))
+        is_raced = _FAN_IN.get() in ("first", "as_completed")
+        (self._leftovers.raced if is_raced else self._leftovers.concurrent).add(work)
+        return work
+
+    async def fan_out(self, node: t.FanOut, scope: Scope) -> list[Any]:
+        _FAN_IN.set(node.fan_in)
+        return await super().fan_out(node, scope)
+
+    def start_rival(self, node: t.Node, scope: Scope) -> asyncio.Task[None]:
+        self._leftovers.raced.add(task := super().start_rival(node, scope))
+        return task
 
     async def shield(self, node: t.Shield, scope: Scope) -> None:
         body = self.perform_all(node.body, Scope(scope.place, self.receipt))
-        await asyncio.shield(sagas.detach(body))
+        self._leftovers.shielded.add(task := sagas.detach(body))
+        await asyncio.shield(task)
 
     async def timeout(self, node: t.Timeout, scope: Scope) -> bool:
         was_cleanup = _IS_CLEANUP.get()
@@ -339,8 +404,3 @@ async def _with_timeout(coroutine: Awaitable[str]) -> str:
     if attempt.cancelled():
         raise TimeoutError
     return attempt.result()
-
-
-def _resolve(future: asyncio.Future[Any], outcome: object) -> None:
-    if not future.done():
-        (future.set_exception if isinstance(outcome, Exception) else future.set_result)(outcome)

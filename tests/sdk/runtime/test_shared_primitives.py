@@ -1,12 +1,13 @@
-"""Waiting for a lock, event or queue is reported if the handler didn't create it."""
+"""Waiting for a lock, event or queue fails the attempt if the handler didn't create it."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from tests.sdk.strict_runs import run
 
-from perdure import step, sync
+from perdure import Service, step, sync
+from perdure.testing import Stuck
 
 
 def make_full_queue():
@@ -26,32 +27,43 @@ def make_full_queue():
         (lambda: asyncio.Barrier(2), "wait"),
     ],
 )
-def test_only_a_shared_primitive_is_reported(make, method, is_shared, caplog):
+def test_only_a_shared_primitive_is_refused(make, method, is_shared):
     shared = make()
 
     async def work() -> None:
-        with suppress(TimeoutError, RuntimeError):  # a replay finds it bound to another loop
+        with suppress(Exception):
             await asyncio.wait_for(getattr(shared if is_shared else make(), method)(), 0.01)
 
-    run(work)
     line = work.__code__.co_firstlineno + 2
     expected = f".py:{line} in work waits for an asyncio {type(shared).__name__} "
-    assert [expected in text and "Pool" in text for text in caplog.messages] == [True] * is_shared
+    with pytest.raises(Stuck, match=f"{expected}.*Pool") if is_shared else nullcontext():
+        assert run(work) is None
 
 
-def test_synchronous_handler_is_reported_and_still_finishes(caplog):
+def test_synchronous_handler_is_refused_too():
     ready = asyncio.Event()
 
-    def work() -> str:
-        asyncio.get_running_loop().call_soon(asyncio.get_running_loop().call_soon, ready.set)
+    def work() -> None:
         sync.wait(ready.wait())
-        return "done"
 
-    assert run(work) == "done"
-    assert f".py:{work.__code__.co_firstlineno + 2} in work waits for" in caplog.text
+    with pytest.raises(Stuck, match=f".py:{work.__code__.co_firstlineno + 1} in work waits for"):
+        run(work)
 
 
-def test_free_locks_and_waits_in_steps_are_not_reported(caplog):
+def test_handlers_that_share_a_semaphore_all_finish(durable):
+    shop, limit = Service("Shop", elsewhere=True), asyncio.Semaphore(2)
+
+    @shop.handler
+    async def buy(number: int) -> int:
+        async with limit:
+            await asyncio.sleep(0.1)
+        return number
+
+    durable.serve(shop, replay="never")
+    assert [each.result for each in [durable.start(buy, n) for n in range(8)]] == [*range(8)]
+
+
+def test_free_locks_and_waits_in_steps_are_accepted(caplog):
     free, contended = asyncio.Lock(), asyncio.Lock()
 
     @step
