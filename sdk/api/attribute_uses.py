@@ -27,9 +27,13 @@ class Uses(NamedTuple):
     only_looked_up: set[str]  # each use is followed by one of a mapping's ``_LOOKUPS``
 
 
-@lru_cache(maxsize=4096)
-def find_uses(owner: Any, function: Any) -> Uses:
+def find_uses(owner: type, function: object) -> Uses:
     """Returns the uses in a method of ``owner``, and in the program's code that it may call."""
+    return _find_uses(owner, function)
+
+
+@lru_cache(maxsize=4096)
+def _find_uses(owner: Any, function: Any) -> Uses:
     assigned, read, may_assign, looked_up, other = (set[str]() for _ in range(5))
     for code, is_method in _find_code(owner, function):
         may_assign.update(each for each in code.co_consts if isinstance(each, str))
