@@ -7,6 +7,7 @@ releases up to 0.8.0 require.
 """
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
@@ -51,6 +52,7 @@ class Timers(msgspec.Struct):
         self.completions[timer] = completion
         if (task := attempt.loop.running_task) is not None:
             self.owners[completion] = hash(task)
+            task.has_recovered = sys.exception() is None
         if delay_s * 1000 > LONG_TIMER_MS:
             self.latest_long = completion
 

@@ -5,6 +5,7 @@ only while one of the handler's cancelled steps is stopping, as the manual descr
 """
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
@@ -64,6 +65,7 @@ class PlainLoop(OrderedLoop):
             return super().call_at(when, callback, *args, context=context)
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         link.timers.append(timer)
+        asyncio.current_task().has_recovered = sys.exception() is None
         link.send(
             partial(link.deliver, partial(self._fire, link, timer, asyncio.current_task())),
             not_before=when,

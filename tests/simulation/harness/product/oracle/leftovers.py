@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from tests.simulation.harness.product.oracle.delivery import Link
 
-from perdure.sdk.runtime.asyncio_internals import sleeper_of
+from perdure.sdk.runtime.asyncio_internals import callbacks_of, outer_of, sleeper_of
 from perdure.sdk.runtime.waiting import find_listeners, walk_listeners
 
 Future = asyncio.Future[Any]
@@ -33,6 +33,13 @@ class Leftovers:
         futures = [*self.awaited, *filter(None, sleepers)]
         return filter(self._is_work, (each for each in futures if not each.done()))
 
+    def detach_shields(self) -> None:
+        for inner in self.shielded:
+            for callback in callbacks_of(inner):
+                outer = outer_of(callback)
+                if outer is not None and not self._is_needed(outer):
+                    inner.remove_done_callback(callback)
+
     def begin_wait(self) -> None:
         self.is_waiting = True
         steps = [future for future, kind in self.awaited.items() if kind == "step"]
@@ -54,12 +61,16 @@ class Leftovers:
     def _is_work(self, future: Future) -> bool:
         kind, waiters = self.awaited.get(future, "message"), [*walk_listeners(future)]
         tasks = [each for each in waiters if isinstance(each, asyncio.Task)]
-        is_cleanup = any(task.cancelling() for task in tasks)
+        is_cleanup = any(task.is_unwinding for task in tasks)
         if future in self.dropped or (kind == "call" and not tasks):
             return False
         if kind == "message":
             return is_cleanup and not self.has_returned
-        if is_cleanup or not self.shielded.isdisjoint(tasks):
+        return self._is_needed(future)
+
+    def _is_needed(self, future: Future) -> bool:
+        waiters = [*walk_listeners(future)]
+        if any(each in self.shielded or getattr(each, "is_unwinding", False) for each in waiters):
             return True
         ends = {each for each in waiters if not find_listeners(each)} - self.raced
         is_background = bool(ends - {future}) or future in ends & self.concurrent

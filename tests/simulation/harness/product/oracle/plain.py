@@ -193,6 +193,7 @@ class _Handler(Interpreter):
         """Delays the end while the tasks that the handler has left behind are working."""
         leftovers, limit = self._leftovers, self._loop.create_future()
         leftovers.has_returned = not isinstance(outcome, TerminalError)
+        leftovers.detach_shields()
         while not limit.done():
             leftovers.awaited |= dict.fromkeys(self.signals._getters, "message")
             if next(leftovers.find_work(), None) is None:
@@ -383,7 +384,11 @@ class _Handler(Interpreter):
         if isinstance(node, t.Continue):
             raise _Continued(self.nodes[self.nodes.index(node) + 1 :], dict(self.receipt))
         if isinstance(node, t.Ask):
-            await asyncio.sleep(node.seconds + self._loop.latency())
+            task, answer = asyncio.current_task(), self._loop.create_future()
+            self._leftovers.awaited[answer], had_recovered = "message", task.has_recovered
+            self._loop.call_later(node.seconds + self._loop.latency(), self._resolve, answer, None)
+            task.has_recovered = had_recovered  # the handler sets no timer of its own
+            await answer
             if node.is_rejected:
                 raise TerminalError(place)
             return place

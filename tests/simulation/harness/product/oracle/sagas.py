@@ -1,6 +1,7 @@
 """The oracle's saga, which implements the manual's rules without any code from the SDK."""
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
@@ -58,6 +59,7 @@ class Task(asyncio.Task[Any]):
         self._number = next(loop.numbers)
         super().__init__(coroutine, loop=loop, **options)
         self.is_cleaning_up = self._is_timed_out = self._has_deferred = False
+        self.has_recovered = self._is_stopped = False
         self.cancellations = 0  # except for those by its own timeouts
         if siblings := SIBLINGS.get(None):
             siblings.tasks.append(_Work(_current_task(), self.cancel_once, self))
@@ -74,11 +76,19 @@ class Task(asyncio.Task[Any]):
             return False
         self._is_timed_out |= is_timeout
         self.cancellations += loop.expiring is not self
+        is_by_own_group = sys._getframe(1).f_code.co_name == "_on_task_done"
+        self._is_stopped |= loop.expiring is not self and not is_by_own_group
+        self.has_recovered = False
         return super().cancel(msg)
 
     def uncancel(self) -> int:
         self._is_timed_out = False
         return super().uncancel()
+
+    @property
+    def is_unwinding(self) -> bool:
+        is_cancelled = self.cancelling() > 0 and (self._is_stopped or self._is_timed_out)
+        return is_cancelled and not self.has_recovered
 
     @property
     def is_passing_on_timeout(self) -> bool:
