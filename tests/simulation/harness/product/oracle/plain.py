@@ -325,8 +325,8 @@ class _Handler(Interpreter):
                 self._send(callee.cancel)
 
         result = asyncio.shield(ended)
+        self._leftovers.awaited[result] = "call"
         if is_owned:
-            self._leftovers.awaited[result] = "call"
             result.add_done_callback(forward_cancellation)
             sagas.own(result.cancel, ended)
             if not (_IS_CLEANUP.get() or self._siblings.is_cancelled or sagas.is_protected()):
