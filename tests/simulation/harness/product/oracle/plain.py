@@ -258,7 +258,7 @@ class _Handler(Interpreter):
         self._leftovers.awaited[result] = "step"
 
         async def execute() -> None:
-            outcome = await self._retry(action, place, step)
+            outcome = await self._retry(action, place, step, result)
             self._send(partial(self.link.deliver, partial(self._resolve, result, outcome)))
 
         def start() -> None:
@@ -269,7 +269,9 @@ class _Handler(Interpreter):
         self.link.when_free(start)
         return result
 
-    async def _retry(self, action: t.Action, place: str, step: t.Step) -> str | StepFailed:
+    async def _retry(
+        self, action: t.Action, place: str, step: t.Step, result: asyncio.Future[str]
+    ) -> str | StepFailed:
         for attempt in count(1):
             self._working.add(task := asyncio.current_task())
             try:
@@ -290,7 +292,7 @@ class _Handler(Interpreter):
             await asyncio.sleep(step.backoff + self._loop.latency())
             while self._awaits_deadline:  # noqa: ASYNC110
                 await asyncio.sleep(1)
-            if self._is_over:
+            if self._is_over or result in self._leftovers.dropped:
                 break
         return failure
 
