@@ -116,6 +116,14 @@ def pytest_runtest_teardown() -> None:
         root.propagate = True
 
 
+@pytest.fixture
+def in_real_processes() -> Generator[None]:
+    from perdure.testing import real_processes  # most tests don't need the SDK
+
+    with real_processes():
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _forget_node_names() -> None:
     """Keeps the names of an in-process cluster out of later tests' messages."""

@@ -24,6 +24,7 @@ from perdure.sdk.mistakes import find_ignored
 from perdure.sdk.runtime import shutdown
 from perdure.sdk.runtime.propagation import add_context
 from perdure.sdk.steps import django_tests
+from perdure.sdk.steps.changed_arguments import ProcessArguments
 from perdure.sdk.steps.django_connections import is_django_set_up
 from perdure.sdk.steps.process_context import read_context
 from perdure.sdk.steps.process_errors import make_exit_error, unpack_error
@@ -94,9 +95,11 @@ async def _run_in_test(
     """
     args, kwargs = pickle.loads(_make_job(attempt, function, call).arguments)
     unbound = split_call(function).func  # `call` already includes the bound arguments
+    arguments = ProcessArguments(args, kwargs)
     value = await attempt.run_in_thread(partial(unbound, *args, **kwargs))
     if inspect.iscoroutine(value):
         value = await attempt.run_in_task(run_async(value))
+    attempt.changed_positions = arguments.find_changed(value)
     try:
         return pickle.loads(pickle.dumps(value))
     except Exception as error:  # bulkhead: pickling runs the program's code

@@ -16,7 +16,7 @@ from tests.support.server_process import ServerProcess
 from perdure import Embedded, SyncClient, TerminalError
 from perdure.testing import Durable, Stuck
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("in_real_processes")]
 STYLES = pytest.mark.parametrize("style", [Async, Sync])
 JSON = {"content-type": "application/json"}
 

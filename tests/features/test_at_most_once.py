@@ -29,6 +29,8 @@ from perdure.sdk.runtime import slots
 from perdure.sdk.steps.start_guard import StartGuard
 from perdure.testing import Stuck
 
+pytestmark = pytest.mark.usefixtures("in_real_processes")
+
 blog = Service("AtMostOnceBlog", elsewhere=True)
 attempts = []
 chosen = {}

@@ -24,7 +24,7 @@ from perdure import (
 from perdure.core.limits import INPUT_DEPTH_MAX
 from perdure.testing import Durable
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("in_real_processes")]
 HALF = "hi \ud83d"
 
 relay = Service("OddRelay", elsewhere=True)

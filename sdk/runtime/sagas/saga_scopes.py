@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from perdure.proto.frames import MessageType
-from perdure.proto.runs import SAGA_SCOPE
+from perdure.proto.runs import SAGA_SCOPE, SAGA_SHIELDED
 from perdure.sdk.errors import JournalMismatch, TerminalError
 from perdure.sdk.protocol.commands import Command, as_compensation
 from perdure.sdk.runtime.asyncio_internals import CancelOrigin, error_of, has_pending_cancel
@@ -166,7 +166,7 @@ class SagaScopes:
         attempt.cancellation.raise_shield()
         was_protected, task.is_protected = task.is_protected, True
         try:
-            with shield_from_anyio(attempt, task):
+            with shield_from_anyio(task, self._record_shield):
                 yield
         finally:
             task.is_protected = was_protected
@@ -175,6 +175,11 @@ class SagaScopes:
             self._released.append(task)
             if attempt.cancellation.lower_shield():
                 attempt.journal.put_back_cancel()
+
+    def _record_shield(self) -> bool:
+        """Returns False if an earlier release has recorded an unshielded compensation here."""
+        attempt = self._attempt
+        return not attempt.is_over and bool(attempt.record_if_new(SAGA_SHIELDED, lambda: b"true"))
 
     def defer_cancel(self, task: Task, origin: CancelOrigin) -> bool:
         """Holds back a task's cancellation if it is compensating, and returns whether it did."""

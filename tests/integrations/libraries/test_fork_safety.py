@@ -12,7 +12,7 @@ from tests.sdk.connected_processes import connected, server
 
 from perdure import Service
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("in_real_processes")]
 
 
 class Echo(BaseHTTPRequestHandler):

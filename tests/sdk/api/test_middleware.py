@@ -33,6 +33,8 @@ from perdure import (
 from perdure.sdk.api import middleware
 from perdure.testing import Stuck
 
+pytestmark = pytest.mark.usefixtures("in_real_processes")
+
 TWICE = Retry(tries=2, first=0.01)
 scope = ContextVar("scope", default="")
 

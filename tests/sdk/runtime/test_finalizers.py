@@ -14,6 +14,8 @@ from perdure import Service, step, sync
 from perdure.sdk.runtime import finalizers, loop
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 
+pytestmark = pytest.mark.usefixtures("in_real_processes")
+
 
 class Client:
     """Closes itself on the running loop, like the clients of OpenAI and Anthropic."""

@@ -588,7 +588,7 @@ async def drop_the_arguments():
         use_the_argument,
         use_the_rest,
         use_it_in_a_thread,
-        pytest.param(use_it_after_a_process, marks=pytest.mark.slow),
+        use_it_after_a_process,
     ],
 )
 def test_step_that_changes_a_held_argument_is_recorded_and_stops(durable, function):
@@ -599,6 +599,12 @@ def test_step_that_changes_a_held_argument_is_recorded_and_stops(durable, functi
     assert_stops(run, rf"in {function.__name__}, (modified|read only part).*PY0006")
     durable.client.invocation(buy, run.id).resume()
     assert run.result is not None and done.count("discount") <= 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("in_real_processes")
+def test_real_process_reports_a_changed_argument(durable):
+    assert_stops(Program(durable, use_it_after_a_process).run, "PY0006")
 
 
 def test_once_step_that_changes_an_argument_is_not_repeated(durable, tmp_path):

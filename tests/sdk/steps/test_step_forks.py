@@ -19,6 +19,7 @@ from perdure.testing import Durable
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks the processes of steps"),
+    pytest.mark.usefixtures("in_real_processes"),
 ]
 BOTH = pytest.mark.parametrize("mode", [True, "fork"])
 HEAD = """

@@ -14,6 +14,8 @@ from tests.support.step_timeouts import start_timeouts_when
 from perdure import Embedded, InvocationPaused, Retry, Service, StepFailed, current_step, step
 from perdure.testing import Stuck
 
+pytestmark = pytest.mark.usefixtures("in_real_processes")
+
 
 def work(ledger: str, status=0) -> None:
     with open(ledger, "a") as file:
