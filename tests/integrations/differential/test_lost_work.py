@@ -48,7 +48,8 @@ def test_abandoned_generator(side):
         try:
             yield name  # reported
         finally:
-            await note(name, "close")  # reported
+            await asyncio.sleep(0.01)  # reported
+            await note(name, "close")
 
     async def main(name):
         async for page in pages(name):
