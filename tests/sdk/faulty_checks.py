@@ -43,8 +43,13 @@ def _list_expected_outcomes(earlier, run):
     In 0.8.0, a saga could take a cancellation from its future, which erased its retryable error and
     let another task's error end the run. Such a handler now keeps failing, and ends as cancelled,
     unless the old journal already contains the refund that the saga adopted.
+
+    Before 0.14.0, a failing attempt also sent the calls that followed its error.
     """
     outcomes = [earlier.outcome, *earlier.cuts]
+    before, now = (_list_commands(each.journal) for each in (earlier, run))
+    if run.last_error and not now and {each.kind for each in before} == {MessageType.CALL_COMMAND}:
+        outcomes[0] = replace(earlier.outcome, effects=[])
     keeps_failing = _read_ending(run.journal).has_missed_cancel
     if not (keeps_failing and earlier.outcome.end.startswith("failed")):
         return outcomes
@@ -54,6 +59,10 @@ def _list_expected_outcomes(earlier, run):
         replace(each, is_cancellable=True) if length <= refund and each == earlier.outcome else each
         for length, each in enumerate(outcomes)
     ]
+
+
+def _list_commands(journal):
+    return [commands.Command(*each) for each in journal[1:] if is_command(each[0])]
 
 
 def _find_adopted_refund(journal):
