@@ -85,7 +85,7 @@ def call(
     if not is_new:
         key = "idempotency key" if idempotency_key else "key"
         # Retrying with another key would leave the failure for an operator to continue as well.
-        retry = f"perdure invocations retry --from-failure {id}{_connection_flags(context.client)}"
+        retry = f"perdure invocations retry {id}{_connection_flags(context.client)}"
         print_message(
             f"An earlier call with the same {key} already started {id}.\n"
             f"If it has failed, continue it with `{retry}`.\n"

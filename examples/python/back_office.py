@@ -85,7 +85,7 @@ def rerun(client: SyncClient, episode: str, step: str) -> None:
 def retry(client: SyncClient) -> None:
     """Continues the episodes that failed in the last 24 hours. It is safe to run this twice."""
     failed = client.list(service=Episode, status="failed", since=timedelta(days=1))
-    result = failed.retry(from_failure=True)
+    result = failed.retry()
     click.echo(f"retried: {result.done}")
     if result.failed:
         raise click.ClickException(f"could not retry {result.failed}: {result.failures}")

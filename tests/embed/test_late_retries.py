@@ -273,7 +273,7 @@ def test_archived_failure_with_calls_can_only_continue(durable, has_failed_again
         assert not skips(retry(durable, from_failure=True))
     outages.clear()
     [skipped] = retry(durable, from_failure=False)["skipped"]
-    assert skipped["code"] == "unverified" and "--from-failure" in skipped["reason"]
+    assert skipped["code"] == "unverified" and "instead of starting over" in skipped["reason"]
     assert not skips(retry(durable, from_failure=True))
     assert done == ["pay", "ship"]
 

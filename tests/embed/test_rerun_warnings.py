@@ -73,7 +73,7 @@ def test_previews_warn_and_start_nothing(durable):
     job = {"verb": "restart-as-new", "ids": [id], "dry_run": True}
     single = admin(durable, "GET", f"/invocations/{id}/restart-as-new/preview")
     forecast = admin(durable, "POST", "/perdure/jobs", job)["retry"]
-    retry = durable.client.list(status="failed").retry(dry_run=True)
+    retry = durable.client.list(status="failed").retry(from_failure=False, dry_run=True)
     assert codes(single) == codes(forecast) == [each.code for each in retry.warnings]
     durable.advance(seconds=5)
     assert (codes(single), forecast["done"], events) == (["drops_deadline"], 1, ["sent"])

@@ -114,9 +114,9 @@ def test_step_that_no_journal_shows_is_repeated_only_on_request(durable, way):
         admin(durable, "POST", "/perdure/jobs", {"verb": way, "filter": {"handler": "relay"}})
     durable.advance(minutes=2)
     failed = durable.client.list(status="failed")
-    (skip,) = failed.retry().skips
+    (skip,) = failed.retry(from_failure=False).skips
     assert (skip.code, skip.needs_review) == ("unverified", True)
-    assert failed.retry(include=skip.include).done == 1
+    assert failed.retry(from_failure=False, include=skip.include).done == 1
     durable.advance(hours=1)
     assert len(posts) == 2
 
@@ -125,7 +125,7 @@ def test_step_that_no_journal_shows_is_repeated_only_on_request(durable, way):
 def test_without_a_declared_step_gaps_matter_once_one_has_started(durable, monkeypatch, way, done):
     monkeypatch.setattr(DeclaredSteps, "any_at_most_once", False)
     fail(durable, way)
-    assert durable.client.list(status="failed").retry().done == done
+    assert durable.client.list(status="failed").retry(from_failure=False).done == done
 
 
 @pytest.mark.parametrize(

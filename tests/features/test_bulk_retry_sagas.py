@@ -140,7 +140,7 @@ def operate(durable, verb, handler):
 def retry(durable, status="failed", **options):
     """Ends the outages, retries, and returns the codes of the skips that need a review."""
     outages.clear()
-    result = durable.client.list(status=status).retry(**options)
+    result = durable.client.list(status=status).retry(from_failure=False, **options)
     durable.advance(seconds=5)
     return [skip.code for skip in result.skips if skip.needs_review]
 

@@ -535,7 +535,7 @@ def test_failed_send_continues_by_itself(durable, way):
 @pytest.mark.parametrize("way", ["sent", "sent_by_callee"])
 def test_send_that_was_repeated_by_starting_over_is_not_continued_too(durable, way):
     fail(durable, order, way)
-    durable.client.list(status="failed").retry()
+    durable.client.list(status="failed").retry(from_failure=False)
     durable.advance(seconds=5)
     assert recover(durable).done == 2
     assert sorted(done) == ["charge", "mail"]
@@ -552,7 +552,7 @@ def test_callee_that_kept_no_command_is_still_left_to_its_caller(durable, way):
     fail(durable, order, way)
     continue_failed(durable)
     outages.clear()
-    assert durable.client.list(status="failed").retry().done == 1
+    assert durable.client.list(status="failed").retry(from_failure=False).done == 1
     durable.advance(seconds=5)
     assert done.count("mail") == 1
 
@@ -561,7 +561,7 @@ def test_starting_over_afterward_gives_new_keys(durable):
     fail(durable, order, "plain")
     continue_failed(durable)
     outages.clear()
-    durable.client.list(status="failed").retry()
+    durable.client.list(status="failed").retry(from_failure=False)
     durable.advance(seconds=5)
     assert len({*keys["charge"]}) == len({*keys["mail"]}) == 2
 
@@ -793,7 +793,7 @@ def test_send_that_a_saga_cancelled_is_made_again(durable):
 def test_advice_for_an_earlier_saga_leads_to_the_right_result(durable):
     fail(durable, order, "two_sagas")
     (skip,) = recover(durable).skips
-    assert (skip.code, "--from-failure" in skip.reason) == ("saga_succeeded", False)
+    assert (skip.code, "instead of starting over" in skip.reason) == ("saga_succeeded", False)
     assert "--include saga_succeeded" in skip.reason
     durable.client.list(status="failed").retry(from_failure=True, include=["saga_succeeded"])
     durable.advance(seconds=5)
@@ -830,7 +830,7 @@ def test_simultaneous_retry_does_not_start_over_what_has_just_continued(durable,
         return await survey_repeated(context, target, row, point)
 
     monkeypatch.setattr(verdicts, "_survey_repeated", continue_first)
-    assert durable.client.list(status="failed").retry().done == 0
+    assert durable.client.list(status="failed").retry(from_failure=False).done == 0
     durable.advance(seconds=5)
     assert done == ["charge", "mail"]
 

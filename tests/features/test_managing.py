@@ -176,8 +176,8 @@ def test_retry_selects_by_the_time_of_the_failure(durable: Durable, status: dict
     durable.advance(days=3)
     assert [run.id for run in client.list(status="failed", since=day)] == [late.id]
     assert [run.id for run in client.list(status="failed", until=day)] == [early.id]
-    assert client.list(since=day, **status).retry().done == 1
-    assert client.list(status="failed", until=day).retry().done == 1
+    assert client.list(since=day, **status).retry(from_failure=False).done == 1
+    assert client.list(status="failed", until=day).retry(from_failure=False).done == 1
 
 
 def test_delay_can_be_a_time(durable: Durable) -> None:
@@ -226,7 +226,7 @@ def test_retry_reports_a_unique_key_in_use(durable: Durable) -> None:
     client.using(unique="k").send(cut, -1)
     durable.advance(seconds=1)
     client.using(unique="k").send(cut, 3600)
-    (failure,) = client.list(status="failed").retry().failures
+    (failure,) = client.list(status="failed").retry(from_failure=False).failures
     assert "another invocation holds its unique key" in failure.reason
 
 
@@ -239,7 +239,7 @@ def test_retry_starts_nothing_twice(durable: Durable) -> None:
     durable.stub(transcribe, "text", fails=[TerminalError("no model")])
     run = labelled(durable.client, "show=a").send(Transcript("t").run)
     selection = durable.client.list(labels={"show": "a"}, since=timedelta(days=1))
-    assert [selection.retry().done for _ in range(2)] == [1, 0]
+    assert [selection.retry(from_failure=False).done for _ in range(2)] == [1, 0]
     assert run.result() == "text"
 
 
@@ -330,6 +330,6 @@ def test_statuses_and_outcomes_can_be_mixed(durable: Durable) -> None:
     ids = [run.id for run in first.items + mixed.page(2, first.cursor).items]
     assert sorted(ids) == sorted([failed.id, paused.id, cancelled.id])
     assert len([*client.list(status=["failed", "completed"])]) == 3
-    results = mixed.retry(dry_run=True), mixed.kill(dry_run=True), mixed.purge()
+    results = mixed.retry(from_failure=False, dry_run=True), mixed.kill(dry_run=True), mixed.purge()
     assert [(each.done, each.skipped) for each in results] == [(2, 1), (1, 2), (2, 1)]
     assert [run.id for run in client.list(status="completed")] == [succeeded.id]

@@ -167,7 +167,7 @@ def test_task_beside_the_step_reads_the_current_value(durable):
 def test_bulk_retry_makes_or_reports_a_refund_despite_newer_state(durable, write, refunds, skips):
     fail(durable, Account("a").order, write)
     durable.run(Account("a").deposit, 500)
-    report = durable.client.list(status="failed").retry()
+    report = durable.client.list(status="failed").retry(from_failure=False)
     assert (effects.count("refund"), [each.code for each in report.skips]) == (refunds, skips)
     assert durable.run(Account("a").read).result >= 500
 
@@ -176,9 +176,9 @@ def test_bulk_retry_makes_or_reports_a_refund_despite_newer_state(durable, write
 def test_saga_with_unused_lazy_state_can_be_resumed_twice(durable):
     fail(durable, Account("a").ship)
     broken.add("refund")
-    assert durable.client.list(status="failed").retry().done == 0
+    assert durable.client.list(status="failed").retry(from_failure=False).done == 0
     broken.clear()
-    durable.client.list(status="failed").retry()
+    durable.client.list(status="failed").retry(from_failure=False)
     assert effects.count("refund") == 1
 
 
@@ -200,5 +200,5 @@ def test_paused_rerun_warns_that_cancelling_it_skips_compensations(durable):
 def test_bulk_retry_says_why_a_saga_was_not_resumed(durable):
     fail(durable, Account("a").order, "always")
     durable.run(Account("a").deposit, 500)
-    (skip,) = durable.client.list(status="failed").retry().skips
+    (skip,) = durable.client.list(status="failed").retry(from_failure=False).skips
     assert "could overwrite a newer value" in skip.reason

@@ -140,7 +140,7 @@ def test_retry_and_erasure_tell_uses_apart(tmp_path: Path) -> None:
                 with pytest.raises(TerminalError):
                     await started.result()
                 assert await client.call(web.status) == version
-            await client.list(service="Rollout", handler="run", key="web").retry()
+            await client.list(service="Rollout", handler="run", key="web").retry(from_failure=False)
             with pytest.raises(TerminalError):
                 await (await client.lookup(web.run)).result()
             assert (await client.erase(labels={"version": "bad1"})).invocations == 1

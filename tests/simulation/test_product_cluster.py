@@ -87,7 +87,7 @@ def test_operations_reach_all_partitions() -> None:
         shop.is_broken = False
         rerun = await orders[0].rerun(from_step="pack")
         assert await rerun.result() == "first"
-        assert (await client.list(status="failed").retry()).done == 23
+        assert (await client.list(status="failed").retry(from_failure=False)).done == 23
         slow = [await client.send(shop.buy, order, 100) for order in range(24, 30)]
         await asyncio.sleep(5)
         assert (await client.list(status="running").cancel()).done == len(slow)

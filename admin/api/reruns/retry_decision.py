@@ -235,14 +235,14 @@ def explain_skip(facts: Facts, skip: SkipCode | None) -> str:
             )
         case "saga_succeeded" if facts.can_continue:
             return (
-                f"{_SAGA_SUCCEEDED}. To keep the work, use `--from-failure` or `perdure "
-                "invocations rerun --from-step`"
+                f"{_SAGA_SUCCEEDED}. To keep the work, continue from the failure instead of "
+                "starting over, or use `perdure invocations rerun --from-step`"
             )
         case "unverified" if facts.has_lost_caller:
             return _LOST_CALLER
         case "unverified" if facts.has_expired_calls:
-            advice = ": use `--from-failure` to keep their results" if facts.can_continue else ""
-            return _EXPIRED_CALLS + advice
+            advice = ": to keep their results, continue from the failure instead of starting over"
+            return _EXPIRED_CALLS + (advice if facts.can_continue else "")
         case "unverified" if facts.has_stranded_child:
             return (
                 "it would get the old failure of a child workflow or a call with an idempotency "

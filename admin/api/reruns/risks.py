@@ -75,7 +75,7 @@ def merge_risks(risks: Iterable[Risk], named: set[Risk] | None = None) -> tuple[
 def explain_unchecked(*, from_failure: bool) -> str:
     """Returns the warning about the failures that a job's preview had no time for."""
     risk = "old idempotency keys or other risks" if from_failure else "risks that aren't listed"
-    command = f"perdure invocations retry{' --from-failure' if from_failure else ''} --dry-run"
+    command = f"perdure invocations retry{'' if from_failure else ' --start-over'} --dry-run"
     return (
         f"the preview ran out of time, so older failures are unchecked, and may have {risk}. To "
         f"check them all, use `{command}`, or select fewer"

@@ -212,7 +212,7 @@ def test_repeating_a_failed_call_advises_continuing_it_before_another_key(perdur
     line = f"call Shop/buy item=tea card=stolen --idempotency-key declined{option}"
     assert perdure(line).code == exit_codes.FAILED
     advice = perdure(f"{line} {option}").err.partition("use another idempotency key")[0]
-    commands = re.findall(r"`perdure (invocations retry --from-failure .*?)`", advice)
+    commands = re.findall(r"`perdure (invocations retry .*?)`", advice)
     assert len(commands) == 1 and "--admin-url" in commands[0]
     assert "1 of 1 continued" in perdure(commands[0]).err
 

@@ -66,7 +66,7 @@ def test_commands_select_by_error(run: Run, client: SyncClient) -> None:
         refused = run(command, "--error", " ")
         assert refused.code == 2 and "empty" in refused.err
     assert run("retry", rows[0]["id"], "--error", "card").code == 2
-    assert "2 of 2 continued" in run("retry", "--error", "ledger", "--from-failure", "--yes").err
+    assert "2 of 2 continued" in run("retry", "--error", "ledger", "--yes").err
     assert _failed_keys(client) == ["c"]
 
 
@@ -89,7 +89,7 @@ def test_clients_select_by_error(engine: Embedded, client: SyncClient) -> None:
 def test_dry_run_summarizes_by_error_and_prints_only_ids(run: Run, client: SyncClient) -> None:
     ids = sorted(each.id for each in client.list(status="failed"))
     for selection in (["--since", "1h"], ids):
-        done = run("retry", *selection, "--from-failure", "--dry-run")
+        done = run("retry", *selection, "--dry-run")
         assert sorted(done.out.splitlines()) == ids
         assert "2 with errors like: Ledger " in done.err
         assert "  Invoice/b/run  customer=c-b\n" in done.err

@@ -157,20 +157,29 @@ def operator(terminal: Terminal) -> Iterator[Operator]:
         yield Operator(terminal, client, engine.admin_url)
 
 
-def test_continuing_keeps_the_charge_and_the_key_of_the_failed_step(operator: Operator) -> None:
+@pytest.mark.parametrize("options", [(), ("--from-failure",)])
+def test_continuing_keeps_the_charge_and_the_key_of_the_failed_step(
+    operator: Operator, options: tuple[str, ...]
+) -> None:
     operator.run_during_outage(invoice)
-    done = operator.retry("--from-failure", "--since", "1h", answer="y\n")
+    done = operator.retry(*options, "--since", "1h", answer="y\n")
     assert "Continue up to 2 invocations from their failure?" in done.err
     assert (done.code, "1 of 2 continued, along with 1 failed call\n" in done.err) == (0, True)
     assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
     assert mail_keys == [mail_keys[0]] * 2
-    again = operator.retry("--from-failure", "--since", "1h", "--yes", "--json").json
+    again = operator.retry("--since", "1h", "--yes", "--json").json
     assert (again["succeeded"], again["callees"]) == ([], 0)
+
+
+def test_client_continues_by_default(operator: Operator) -> None:
+    operator.run_during_outage(invoice)
+    assert operator.client.list(status="failed").retry().callees == 1
+    assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
 
 
 def test_next_step_of_describe_continues_a_failure(operator: Operator) -> None:
     id = operator.run_during_outage(invoice)
-    assert "--from-failure" not in operator.describe(id, "--json").out
+    assert "invocations retry" not in operator.describe(id, "--json").out
     assert "perdure invocations inspect" in operator.describe(id).out  # the call that failed
     assert "1 of 1 continued" in operator.take_next_step(id).err
     assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
@@ -181,7 +190,7 @@ def test_next_step_of_describe_continues_a_failure(operator: Operator) -> None:
 def test_describe_and_watch_show_the_first_failure(operator: Operator) -> None:
     id = operator.run_during_outage(send_receipt)
     failed_at = operator.describe(id, "--json").json["completed_at"]
-    operator.retry(id, "--from-failure")
+    operator.retry(id)
     watched = operator.terminal.type("invocations", "watch", id, "--admin-url", operator.admin_url)
     failure = r".? \[500\] .*the mail server is down"
     assert re.search(f"continued, first failed at {failed_at}{failure}", watched.out)
@@ -194,13 +203,13 @@ def test_describe_and_watch_show_the_first_failure(operator: Operator) -> None:
 def test_saga_that_runs_again_is_announced(operator: Operator, handler: Callable) -> None:
     id = operator.run_during_outage(handler)
     for words in (("--dry-run",), ()):
-        done = operator.retry(id, "--from-failure", *words)
+        done = operator.retry(id, *words)
         assert (done.code, done.err.count("a saga's block runs again")) == (0, 1)
 
 
 def test_retry_by_id_warns_and_asks_on_a_terminal(operator: Operator) -> None:
     id = operator.run_during_outage(invoice_in_saga)
-    command = ("invocations", "retry", id, "--from-failure", "--admin-url", operator.admin_url)
+    command = ("invocations", "retry", id, "--admin-url", operator.admin_url)
     code, screen = type_at_terminal(*command, answer="n")
     assert screen.index("a saga's block runs again") < screen.index("Continue 1 invocation")
     assert code != 0 and "rerun_as" not in operator.get(f"invocations/{id}")
@@ -223,7 +232,7 @@ def test_retry_by_id_does_not_ask_otherwise(
     operator: Operator, handler: Callable, words: tuple[str, ...], redirections: dict[str, int]
 ) -> None:
     id = operator.run_during_outage(handler)
-    command = ("invocations", "retry", id, "--from-failure", "--admin-url", operator.admin_url)
+    command = ("invocations", "retry", id, "--admin-url", operator.admin_url)
     assert type_at_terminal(*command, *words, answer="n", **redirections)[0] == 0
     operator.wait_until_idle()
     assert [*operator.client.list(handler=handler, status="succeeded")]
@@ -260,7 +269,7 @@ def test_describe_follows_a_saga_to_its_new_id(operator: Operator) -> None:
 
 def test_overview_measures_age_from_when_an_invocation_continued(operator: Operator) -> None:
     id = operator.run_during_outage(remind)
-    operator.retry(id, "--from-failure")
+    operator.retry(id)
     ages = wait_for(
         lambda: [
             each["oldest_at"] for each in operator.get("overview")["statuses"] if each["count"]
@@ -315,10 +324,10 @@ def test_describe_suggests_no_retry_of_a_cancelled_invocation(operator: Operator
 
 def test_preview_counts_the_calls_and_starts_nothing(operator: Operator) -> None:
     id = operator.run_during_outage(invoice)
-    done = operator.retry(id, "--from-failure", "--dry-run")
+    done = operator.retry(id, "--dry-run")
     assert done.out.split() == [id]
     assert done.err.endswith("1 of 1 would be continued, along with 1 failed call (dry run)\n")
-    report = operator.retry(id, "--from-failure", "--dry-run", "--json").json
+    report = operator.retry(id, "--dry-run", "--json").json
     assert (report["selected"], report["from_failure"], report["callees"]) == ([id], True, 1)
     assert (operator.count_paid_invoices(), len(mail_keys)) == (0, 1)
 
@@ -326,18 +335,18 @@ def test_preview_counts_the_calls_and_starts_nothing(operator: Operator) -> None
 def test_starting_over_says_what_it_repeats(operator: Operator) -> None:
     operator.run_during_outage(invoice)
     for words in (("--dry-run",), ()):
-        done = operator.retry("--since", "1h", *words, answer="y\n")
+        done = operator.retry("--start-over", "--since", "1h", *words, answer="y\n")
         assert "completed steps again, with new idempotency keys" in done.err
-        assert "add --from-failure" in done.err
+        assert "leave out --start-over" in done.err
     assert (operator.count_paid_invoices(), len(set(charges))) == (1, 2)
 
 
 def test_starting_over_by_id_says_what_it_repeats(operator: Operator) -> None:
-    done = operator.retry(operator.run_during_outage(invoice))
+    done = operator.retry(operator.run_during_outage(invoice), "--start-over")
     assert "1 of 1 started" in done.err and "completed steps again" in done.err
 
 
-@pytest.mark.parametrize("options", [(), ("--from-failure",)])
+@pytest.mark.parametrize("options", [(), ("--start-over",)])
 def test_warnings_precede_the_question(operator: Operator, options: tuple[str, ...]) -> None:
     operator.run_during_outage(ignore_failed_receipt)
     done = operator.retry("--handler", "send_receipt", *options, answer="n\n")
@@ -348,7 +357,7 @@ def test_warnings_precede_the_question(operator: Operator, options: tuple[str, .
 
 def test_work_after_the_failure_is_skipped_with_advice(operator: Operator) -> None:
     id = operator.run_during_outage(invoice_or_refund)
-    done = operator.retry(id, "--from-failure")
+    done = operator.retry(id)
     assert "0 of 1 continued" in done.err and "rerun --from-step" in done.err
     assert f"\n  {id}  Billing/" in done.err and "--include" not in done.err
     operator.wait_until_idle()
@@ -357,14 +366,21 @@ def test_work_after_the_failure_is_skipped_with_advice(operator: Operator) -> No
 
 def test_advice_to_retry_the_caller_continues_it(operator: Operator) -> None:
     operator.run_during_outage(invoice)
-    done = operator.retry("--from-failure", "--handler", "send_receipt", "--yes")
+    done = operator.retry("--handler", "send_receipt", "--yes")
     assert "1 of 1 continued" in operator.follow_advice(done).err
     assert (operator.count_paid_invoices(), len(charges)) == (1, 1)
 
 
+def test_advice_to_retry_the_caller_starts_it_over_if_asked(operator: Operator) -> None:
+    operator.run_during_outage(invoice)
+    done = operator.retry("--start-over", "--handler", "send_receipt", "--yes")
+    assert "1 of 1 started" in operator.follow_advice(done).err
+    assert (operator.count_paid_invoices(), len(set(charges))) == (1, 2)
+
+
 def test_advice_to_include_an_invocation_continues_it(operator: Operator) -> None:
     operator.run_during_outage(ignore_failed_receipt)
-    done = operator.retry("--from-failure", "--since", "1h", "--yes")
+    done = operator.retry("--since", "1h", "--yes")
     assert "1 of 1 continued" in operator.follow_advice(done).err
     operator.wait_until_idle()
     assert mail_keys == [mail_keys[0]] * 2
@@ -375,6 +391,6 @@ def test_failure_during_the_confirmation_is_left_out(
 ) -> None:
     previewed = operator.run_during_outage(invoice)
     monkeypatch.setattr("click.confirm", lambda *_, **__: operator.run_during_outage(invoice))
-    report = operator.retry("--from-failure", "--handler", "invoice", "--json").json
+    report = operator.retry("--handler", "invoice", "--json").json
     assert [each["old_invocation_id"] for each in report["succeeded"]] == [previewed]
     assert (operator.count_paid_invoices(), len(charges)) == (1, 2)

@@ -308,7 +308,7 @@ def test_cancelled_task_can_be_retried(tmp_path):
     options = task_backends["default"].options
     with SyncClient(options["url"], admin_url=options["admin_url"]) as client:
         cancelled = client.list(key=result.task.module_path, status="cancelled")
-        assert cancelled.retry(include="cancelled").done == 1
+        assert cancelled.retry(from_failure=False, include="cancelled").done == 1
     wait_for(lambda: log.read_text().split() == ["ran", "FAILED", "SUCCESSFUL"])
 
 

@@ -86,7 +86,9 @@ class Upgrade:
         # Both releases' command lines have to work with both releases' nodes.
         release = CURRENT if (stage + number) % 2 else self._old
         continued = ("--from-failure", *self._orders[group], *self._mails[group])
-        for selection, count in ((continued, 2 * _ORDERS), (self._sagas[group], _ORDERS)):
+        # The previous release starts over by default, and has no option for it.
+        restarted = (*(("--start-over",) if release is CURRENT else ()), *self._sagas[group])
+        for selection, count in ((continued, 2 * _ORDERS), (restarted, _ORDERS)):
             words = ("invocations", "retry", *selection)
             preview = await self._command(node, release, *words, "--dry-run")
             report = await self._command(node, release, *words)

@@ -118,7 +118,7 @@ class _Repair:
     async def _retry(self) -> bool:
         """Retries all failed invocations, and returns whether there may be new runs."""
         with self._operator.request():
-            result = await self._operator.client.list(status="failed").retry()
+            result = await self._operator.client.list(status="failed").retry(from_failure=False)
             skipped = {id: skip.code for skip in result.skips for id in skip.ids}
             self._ledger.skipped = skipped | self._ledger.skipped
             if any("a saga has compensated" in each.reason for each in result.failures):
