@@ -117,6 +117,14 @@ def test_mistakes_have_advice(terminal: Terminal, tmp_path: Path) -> None:
     assert "Strings need quotes" in done.err
 
 
+def test_crontab_is_answered_with_the_formats(terminal: Terminal, tmp_path: Path) -> None:
+    file = tmp_path / "crontab"
+    file.write_text("0 2 * * * /usr/bin/report\n")
+    done = terminal.type("schedules", "apply", str(file))
+    assert "must be TOML, or JSON" in done.err
+    assert 'cron = "0 2 * * *"' in done.err
+
+
 def test_catching_up_can_be_disabled(terminal: Terminal, admin: FakeAdminServer) -> None:
     admin.documents["PUT", "/perdure/schedules/job"] = (200, {"change": "created"})
     options = ("--call", "A/b", "--every", "1h", "--catch-up-most", "0")
