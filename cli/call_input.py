@@ -16,9 +16,10 @@ import click
 import msgspec
 
 from perdure.cli.admin_client import AdminClient, Document, RawBody, rows_of
-from perdure.cli.input_schema import JSON_TYPES, InputSchema, Schema, UnknownName, is_rounded
+from perdure.cli.input_schema import InputSchema, UnknownName, is_rounded
 from perdure.cli.output import plain, print_warning
 from perdure.proto.definition_stamps import PREVIOUS_METADATA
+from perdure.proto.json_schemas import JSON_TYPES, Schema
 
 TOO_DEEP = "the JSON is nested too deeply"
 _ASSIGNMENT = re.compile(r"([\w.-]+)=(.*)", re.DOTALL)

@@ -4,22 +4,11 @@ from collections.abc import Collection, Iterator
 from decimal import Decimal
 from difflib import get_close_matches
 from functools import lru_cache
-from typing import Any
 
 import msgspec
 
-Schema = dict[str, Any]
+from perdure.proto.json_schemas import JSON_TYPES, JsonSchema, Schema, item_schema
 
-JSON_TYPES: dict[type, str] = {
-    str: "string",
-    int: "integer",
-    float: "number",
-    bool: "boolean",
-    list: "array",
-    dict: "object",
-    type(None): "null",
-}
-_DEPTH_MAX = 8  # a schema's references may be circular
 _SIMILARITY_MIN = 0.75  # matches `crad` with `card`, but not `amount` with `count`
 
 
@@ -30,34 +19,8 @@ class UnknownName(msgspec.Struct, frozen=True):
     intended: str | None  # a similar name that is declared, but absent from the same object
 
 
-class InputSchema:
-    """A JSON schema, whose ``root`` is empty if the handler doesn't declare one."""
-
-    def __init__(self, root: object) -> None:
-        self.root: Schema = root if isinstance(root, dict) else {}
-
-    def types(self, schema: object) -> set[str]:
-        """Returns the JSON types that a schema accepts, or an empty set if it doesn't say."""
-        types = set[str]()
-        for variant in self.variants(schema):
-            values = [variant["const"]] if "const" in variant else variant.get("enum", ())
-            declared = variant.get("type") or [JSON_TYPES[type(each)] for each in values]
-            if not declared:
-                return set()
-            types.update([declared] if isinstance(declared, str) else declared)
-        return types
-
-    def variants(self, schema: object, depth: int = 0) -> list[Schema]:
-        """Resolves a schema's references, and splits its unions into their members."""
-        if not isinstance(schema, dict) or depth == _DEPTH_MAX:
-            return [{}]
-        members = schema.get("anyOf") or schema.get("oneOf")
-        if "$ref" in schema:
-            definitions = self.root.get("$defs") or self.root.get("definitions", {})
-            members = [definitions.get(schema["$ref"].rpartition("/")[2])]
-        if not members:
-            return [schema]
-        return [variant for each in members for variant in self.variants(each, depth + 1)]
+class InputSchema(JsonSchema):
+    """A JSON schema that finds the unknown names and the decimals in an input."""
 
     def find_unknown(
         self, value: object, schemas: Collection[object], path: str = ""
@@ -70,7 +33,7 @@ class InputSchema:
             return
         if isinstance(value, list):
             for index, item in enumerate(value):
-                items = [_item_schema(each, index) for each in models]
+                items = [item_schema(each, index) for each in models]
                 yield from self.find_unknown(item, items, f"{path}[]")
             return
         declared = {name for each in models for name in each.get("properties", ())}
@@ -95,7 +58,7 @@ class InputSchema:
         models = self._find_models(value, schemas)
         if isinstance(value, list):
             return [
-                self.quote_decimals(item, [_item_schema(each, index) for each in models])
+                self.quote_decimals(item, [item_schema(each, index) for each in models])
                 for index, item in enumerate(value)
             ]
         if isinstance(value, dict):
@@ -115,11 +78,6 @@ class InputSchema:
 def is_rounded(number: str) -> bool:
     """Returns whether a JSON number has more digits than a float can hold."""
     return Decimal(repr(float(number))) != Decimal(number)
-
-
-def _item_schema(array: Schema, index: int) -> object:
-    prefix = array.get("prefixItems", ())
-    return prefix[index] if index < len(prefix) else array.get("items")
 
 
 def _field_schema(model: Schema, name: str) -> object:

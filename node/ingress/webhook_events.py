@@ -9,11 +9,13 @@ from urllib.parse import parse_qsl
 from perdure.core.errors import BadRequest
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.ingress.content_types import is_json, matches
+from perdure.node.ingress.webhook_forms import form_to_json
 from perdure.node.registry.model import Handler
 from perdure.proto.input_values import TEMPLATE_INPUT_BYTES_MAX, parse_json
 
 _TYPE = "content-type"
 _FORM = "application/x-www-form-urlencoded"
+_JSON = "application/json"
 _PAYLOAD = "payload"
 
 
@@ -32,27 +34,53 @@ def read_event(fields: dict[str, str], body: bytes) -> tuple[dict[str, str], byt
     event = text.encode()
     if name != _PAYLOAD or not _has_json(event):
         return fields, body
-    return {**fields, _TYPE: "application/json"}, event
+    return {**fields, _TYPE: _JSON}, event
+
+
+def convert_form(
+    webhook: Webhook, handler: Handler | None, fields: dict[str, str], body: bytes
+) -> tuple[dict[str, str], bytes, bytes]:
+    """Returns the headers and the body for the handler, and the body that supplies the key.
+
+    A form becomes a JSON object for a handler that takes JSON. Any other handler receives the form
+    unchanged, although its fields can still supply the key.
+
+    Raises:
+        BadRequest: The form isn't UTF-8.
+    """
+    if handler is None or not matches(fields.get(_TYPE, ""), _FORM):
+        return fields, body, body
+    takes_json = is_json(handler.input.content_type or "")
+    if not (takes_json or "{input:" in webhook.key):
+        return fields, body, body
+    event = form_to_json(body, handler.input.json_schema if takes_json else None)
+    if event is None:
+        return fields, body, body
+    return ({**fields, _TYPE: _JSON}, event, event) if takes_json else (fields, body, event)
 
 
 def check_readable(
-    webhook: Webhook, handler: Handler | None, fields: dict[str, str], body: bytes
+    webhook: Webhook,
+    handler: Handler | None,
+    fields: dict[str, str],
+    body: bytes,
+    keyed_body: bytes,
 ) -> None:
     """Checks that a webhook can process an incoming event.
 
-    If the webhook takes a key from the body, the body must be JSON. The body must also suit the
+    If the webhook takes a key from the body, ``keyed_body`` must be JSON. ``body`` must suit the
     handler's content type. ``handler`` is None if the event completes an awakeable.
 
     Raises:
         BadRequest: The event is too large or in the wrong format.
     """
     if "{input:" in webhook.key + webhook.to:
-        if len(body) > TEMPLATE_INPUT_BYTES_MAX:
+        if len(keyed_body) > TEMPLATE_INPUT_BYTES_MAX:
             raise BadRequest(
                 f"the body exceeds {TEMPLATE_INPUT_BYTES_MAX} bytes, so no key can be read from "
                 "it: take the key from a header"
             )
-        if not _has_json(body):
+        if not _has_json(keyed_body):
             raise BadRequest(f"the key is read from JSON, but {_why_no_json(fields, body)}")
     rules = handler.input if handler is not None else None
     if handler is None or rules is None or rules.content_type is None:

@@ -28,9 +28,10 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
 from perdure.engine.tables.ruleset import Webhook
 from perdure.node.ingress.awakeables import make_signal, read_value
 from perdure.node.ingress.public_routes import WEBHOOKS
-from perdure.node.ingress.webhook_events import check_readable, read_event
+from perdure.node.ingress.webhook_events import check_readable, convert_form, read_event
 from perdure.node.registry.calls import HandlerCall, resolve
 from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.input_check import check_decodable
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.webhooks.inbound import AWAKEABLE, split_handler, verification_of
 from perdure.node.webhooks.secrets import read_secret
@@ -142,16 +143,19 @@ class WebhookReceiver:
         fields = combine(exchange.headers)
         delivery = self._verify(name, webhook, fields, exchange.body)
         fields, body = read_event(fields, exchange.body)
-        values = TemplateValues(headers=fields, input=body)
         if webhook.to.startswith(AWAKEABLE):
-            check_readable(webhook, None, fields, body)
+            values = TemplateValues(headers=fields, input=body)
+            check_readable(webhook, None, fields, body, body)
             if webhook.scheme == Scheme.NONE:
                 check_permission(exchange.caller, Permission.COMPLETE)
             return _complete(webhook, values, body, fields.get("content-type", ""))
         service, handler = split_handler(webhook.to)
         catalogue = self._catalogue()
         route = catalogue.latest(service, handler)
-        check_readable(webhook, route.handler if route is not None else None, fields, body)
+        target = route.handler if route is not None else None
+        fields, body, keyed_body = convert_form(webhook, target, fields, body)
+        check_readable(webhook, target, fields, body, keyed_body)
+        values = TemplateValues(headers=fields, input=keyed_body)
         template = Template(webhook.key)
         complete_key = template.fill_if_complete(values)
         key = (complete_key or template.fill(values)) if webhook.key else None
@@ -159,6 +163,7 @@ class WebhookReceiver:
             check_permission(exchange.caller, Permission.CALL, service, handler, key)
         if webhook.key and route is not None:
             self._check_key(name, webhook, route.handler.kind, complete_key)
+        check_decodable(catalogue, service, handler, body)
         kind = None if route is None else route.reusable_kind or route.handler.kind
         runs_once = kind == HandlerKind.WORKFLOW_RUN
         call = HandlerCall(
@@ -191,7 +196,7 @@ class WebhookReceiver:
     def _verify(
         self, name: str, webhook: Webhook, fields: dict[str, str], body: bytes
     ) -> str | None:
-        """Verifies the signature, and returns the sender's delivery ID if there is one."""
+        """Verifies the signature, and returns the delivery ID or idempotency key, if any."""
         now_ms = self._clock.now_ms()
         try:
             secrets = [read_secret(reference).reveal() for reference in webhook.secrets]
@@ -203,7 +208,7 @@ class WebhookReceiver:
             raise WebhookSecretUnusable(
                 f"this node can't verify the webhook {name}: see its log"
             ) from error
-        return fields.get(webhook.id_header, delivery) if webhook.id_header else delivery
+        return fields.get(webhook.id_header) or delivery or fields.get("idempotency-key") or None
 
 
 def _complete(webhook: Webhook, values: TemplateValues, body: bytes, content_type: str) -> Signal:

@@ -83,6 +83,7 @@ class AesGcmCodec:
         self._previous = previous
         self._accepts_plaintext = accept_plaintext
         self._encrypts = encrypt
+        self._leaves_plaintext_unchanged = previous is None and type(self) is AesGcmCodec
         self.full_coverage: bool = encrypt or getattr(previous, "full_coverage", False)
 
     def encode(self, content: bytes) -> bytes:

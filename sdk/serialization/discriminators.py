@@ -14,6 +14,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.serialization.codec_interface import Codec, Untyped
 from perdure.sdk.serialization.codecs import Use, codec_for
+from perdure.sdk.serialization.outlines import outline_union
 
 T = TypeVar("T")
 
@@ -38,6 +39,7 @@ def discriminating_codec(hint: Any, annotated: Any, use: Use) -> Codec:
         record=partial(_try_both, tagged.record, plain.record),
         decode=partial(_try_both, tagged.decode, plain.decode),
         write=partial(_try_both, tagged.write, plain.write),
+        outline=lambda: outline_union([tagged.outline(), plain.outline()]),
     )
 
 

@@ -41,9 +41,11 @@ from perdure.sdk.serialization.json_text import (
 )
 from perdure.sdk.serialization.markers import BASE64, NONE, may_have_bytes, with_marker
 from perdure.sdk.serialization.nesting import check_depth
+from perdure.sdk.serialization.outlines import outline_type
 from perdure.sdk.serialization.records import field_names
 from perdure.sdk.serialization.round_trip import Difference, make_record
 from perdure.sdk.serialization.surrogates import encode_escaped
+from perdure.sdk.serialization.time_formats import locate_times
 
 _MISSING: Any = inspect.Parameter.empty
 _PLAIN = (int, str, bool, float, type(None))
@@ -144,10 +146,12 @@ def _json_codec(hint: Any) -> Codec:
 
     schema = partial(json_schema, hint)
     record = make_record(write, decoder.decode, lambda value: [write(value)], decode, has_both)
+    outline, times = partial(outline_type, hint), partial(locate_times, hint)
+    make_codec = partial(Codec, record, decode, JSON, schema, outline=outline, time_schema=times)
     if hint in (int, str, bool):  # float is excluded because of NaN
         write_plain = make_encoder(to_builtin) if hint is str else as_json
-        return Codec(record, decode, JSON, schema, write_plain, is_frozen=True, plain=hint)
-    return Codec(record, decode, JSON, schema, write, is_frozen=hint is float)
+        return make_codec(write_plain, is_frozen=True, plain=hint)
+    return make_codec(write, is_frozen=hint is float)
 
 
 def with_defaults(value: Any) -> Any:

@@ -13,6 +13,7 @@ from perdure.admin.api.openapi.invocation_paths import (
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.model import Handler, Service
 from perdure.node.registry.reusable import reusable_kind
+from perdure.proto.input_outlines import OUTLINES_METADATA
 
 Document = dict[str, Any]
 
@@ -112,8 +113,8 @@ def _operation(operation: str, handler: Handler, parameters: list[Document]) -> 
     document: Document = {"operationId": operation, "summary": handler.name}
     if handler.documentation is not None:
         document["description"] = handler.documentation
-    if handler.metadata:
-        document[_EXTENSION] = handler.metadata
+    if metadata := {k: v for k, v in handler.metadata.items() if k != OUTLINES_METADATA}:
+        document[_EXTENSION] = metadata
     if parameters:
         document["parameters"] = parameters
     rules = handler.input

@@ -9,7 +9,7 @@ import pytest
 from perdure.core.errors import BadRequest
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.engine.tables.ruleset import Webhook
-from perdure.node.ingress.webhook_events import check_readable, read_event
+from perdure.node.ingress.webhook_events import check_readable, convert_form, read_event
 from perdure.node.registry.model import Handler, InputRules, OutputRules
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
@@ -34,8 +34,9 @@ def take(wanted: InputRules) -> Handler:
     ("wants", "key", "type", "body", "reason"),
     [
         ("json", "", JSON, b"{", "accepts application/json"),
-        ("json", "", FORM, form(b"{}", "other"), "configure the sender"),
-        ("json", "", FORM, form(b"no json"), "configure the sender"),
+        ("json", "", FORM, b"no form", "configure the sender"),
+        ("json", "", FORM, b'{"a=b', "configure the sender"),
+        ("json", "", FORM, form(b"no json"), None),
         ("json", "", "", b"\xff", "without a type"),
         ("text", "", JSON, b"{}", "accepts text/*"),
         ("any", "{input:/id}", "text/plain", b"id=7", "the key is read from JSON"),
@@ -52,7 +53,7 @@ def test_event_that_its_handler_cant_read_is_refused(
 ) -> None:
     handler = take(WANTS[wants])
     webhook = Webhook(scheme="github", to="service://S/take", key=key)
-    event = read_event({"content-type": type}, body)
+    event = convert_form(webhook, handler, *read_event({"content-type": type}, body))
     if reason is None:
         check_readable(webhook, handler, *event)
         return
@@ -76,5 +77,5 @@ def test_reason_is_that_of_the_body_if_its_type_is_right(
     fields = {"content-type": f"{JSON}; charset=utf-8", "content-encoding": encoding}
     handler = take(InputRules(content_type=JSON, required=True))
     with pytest.raises(BadRequest, match=re.escape(reason)) as refused:
-        check_readable(webhook, handler, fields, body)
+        check_readable(webhook, handler, fields, body, body)
     assert "use application/json" not in str(refused.value)

@@ -79,6 +79,7 @@ def test_shared_pools_are_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
 
     declared = [each["metadata"] for each in describe(service)["handlers"]]
     assert all(each.pop("perdure.input") for each in declared)
+    assert declared[0].pop("perdure.input-outlines")
     assert declared == [
         {"perdure.pool": "@model/{input:}"},
         {"perdure.pool": "@model @all/{service}", "team": "a"},

@@ -1,0 +1,26 @@
+"""Outlines, with which a worker tells the server which inputs a handler is certain to reject.
+
+A JSON schema can't do that, because decoders coerce values and run the program's validators. An
+outline is a pydantic core schema that contains no code, and accepts at least what the handler does.
+"""
+
+from typing import Any
+
+import msgspec
+
+OUTLINES_METADATA = "perdure.input-outlines"
+"""The handler metadata with a JSON list of ``InputOutline``, one for each of its definitions.
+
+It is absent if the handler may be able to read any input.
+"""
+
+Outline = dict[str, Any]
+
+
+class InputOutline(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The inputs that one definition of a handler may be able to read."""
+
+    body: Outline
+    # The first of several parameters, if it can be sent on its own. ``body`` then has a field for
+    # each parameter.
+    first: Outline | None = None
