@@ -20,6 +20,7 @@ import msgspec
 
 from perdure.core.errors import AddressInUse, DataDirectoryLocked, PerdureError
 from perdure.core.processes import hash_seed
+from perdure.core.processes.own_server import own_admin_url
 from perdure.embed.source_times import SourceTimes, is_installed
 from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
@@ -82,6 +83,8 @@ class Started(msgspec.Struct, frozen=True, tag="started"):
     ingress_url: str
     admin_url: str
     example: str
+    # Where processes on this machine reach the admin API. `admin_url` is the advertised URL.
+    local_admin_url: str
 
 
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
@@ -255,7 +258,7 @@ async def _serve(
     _warn_of_unserved(app)
     example = sample_call(app.services.values(), engine.ingress_url)
     names = tuple(sorted(app.services))
-    on_report(Started(names, engine.ingress_url, engine.admin_url, example))
+    on_report(Started(names, engine.ingress_url, engine.admin_url, example, own_admin_url()))
     await _resume_faults(engine.admin_url)
     waiting = [asyncio.create_task(closed.wait()), asyncio.create_task(engine.wait_failed())]
     try:

@@ -14,6 +14,7 @@ import msgspec
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.core.processes.own_server import ServerAddresses
 from perdure.core.task_supervisor import Supervisor
 from perdure.embed.listeners import EmbeddedListeners
 from perdure.node.config.model import Config
@@ -76,6 +77,11 @@ class EmbeddedNode:
             is_embedded=True,
         )
         self.node = Node(config, self.supervisor, parts)
+
+    @property
+    def addresses(self) -> ServerAddresses:
+        """The addresses of the node's ports."""
+        return self._listeners.addresses
 
     async def start(self, *, has_new_services: bool = True) -> ReadyInfo:
         """Starts the node and registers its services, replacing any earlier registration.

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.errors import DataDirectoryLocked
+from perdure.core.processes.own_server import set_own_server
 from perdure.embed.embedded_node import URL, EmbeddedNode
 from perdure.embed.environment import check_environment
 from perdure.embed.thread_runner import ThreadRunner
@@ -34,6 +35,7 @@ from perdure.sdk.steps.django_tests import check_data_directory, embedded_urls
 from perdure.sdk.steps.step_loops import step_loops
 from perdure.server.first_start import has_data
 from perdure.server.host_process import HostProcess
+from perdure.server.port_addresses import find_addresses
 from perdure.storage.memory import MemoryStorage
 from perdure.web.buffered_response import WholeResponse
 from perdure.web.in_process import InProcessServer
@@ -272,6 +274,13 @@ class ConfiguredEngine(Embedded):
         self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
     ) -> Config:
         return self._config
+
+    async def start(self) -> None:
+        """Starts the engine, and makes it this process's own server."""
+        ports = {name: bound.getsockname()[1] for name, bound in self._shared.items()}
+        set_own_server(find_addresses(self._config, ports))  # Steps resume during the start.
+        await super().start()
+        set_own_server(self._engine.addresses)
 
     async def store_hash_seed(self) -> None:
         """Saves Python's current hash seed in the data directory, unless one is already saved."""

@@ -17,12 +17,14 @@ from perdure.admin.metrics.listener_statistics import Listener, ListenerStatisti
 from perdure.core.clock import Clock
 from perdure.core.errors import AddressInUse, InvalidConfiguration
 from perdure.core.limits import LAST_REQUEST_MS
+from perdure.core.processes.own_server import ServerAddresses
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import spawn_critical
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.values import Address
 from perdure.node.ingress.routes import HEALTH_PATHS
+from perdure.server.port_addresses import find_addresses
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Application, Exchange
 
@@ -69,6 +71,7 @@ class HttpListeners:
     last_request_ms = LAST_REQUEST_MS
 
     def __init__(self, config: Config, clock: Clock, *, is_shared: bool = False) -> None:
+        self._config = config
         self._http_core = config.http_core.value
         self._clock = clock
         self._idle_ms = config.http_idle_timeout_ms
@@ -95,6 +98,13 @@ class HttpListeners:
     def urls(self) -> dict[Listener, str]:
         """The URL at which clients reach each open listener."""
         return {listener.name: listener.url for listener in self._open}
+
+    @property
+    def addresses(self) -> ServerAddresses:
+        """The addresses at which workers reach the ingress and the admin API."""
+        ports = {name: held.port for name, held in self._held.items()}
+        ports |= {listener.name: listener.address.port for listener in self._open}
+        return find_addresses(self._config, ports)
 
     def ingress_url(self) -> str:
         """Returns the ingress URL, or an empty string if the ingress isn't listening yet."""

@@ -9,6 +9,7 @@ from perdure.access.port_auth import PortAuthenticators
 from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
 from perdure.node.runtime.base import Runtime
+from perdure.server.listeners import HttpListeners
 
 log = structured_logging.logger("node")
 
@@ -29,10 +30,12 @@ class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
     records_replayed: int
     # The settings that were fixed when the data was created, by configuration key.
     fixed_settings: dict[str, str] = {}
+    # Where processes on this machine reach the admin API. `admin_url` is the advertised URL.
+    local_admin_url: str = ""
 
 
 def report_ready(
-    urls: dict[Listener, str],
+    listeners: HttpListeners,
     folder: Path,
     took_ms: int,
     runtime: Runtime,
@@ -44,7 +47,7 @@ def report_ready(
     Also warns if a port is exposed without authentication, or if the write-ahead log ended in an
     incomplete write.
     """
-    boot = runtime.boot_statistics
+    boot, urls = runtime.boot_statistics, listeners.urls
     info = ReadyInfo(
         ingress_url=urls[Listener.INGRESS],
         admin_url=urls[Listener.ADMIN],
@@ -53,6 +56,7 @@ def report_ready(
         started_in_ms=took_ms,
         records_replayed=boot.records_replayed,
         fixed_settings=fixed_settings,
+        local_admin_url=listeners.addresses.local_admin,
     )
     log.info(
         "node.started",

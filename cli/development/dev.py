@@ -19,6 +19,7 @@ from perdure.cli.program_options import concurrency_option
 from perdure.core.clock import SystemClock
 from perdure.core.json_escaping import escape_json
 from perdure.core.limits import DISK_FREE_BYTES_MIN
+from perdure.core.processes.ready_pipe import write_ready
 from perdure.node.config import resolution
 from perdure.node.config.enums import UiMode
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
@@ -117,6 +118,8 @@ class _Printer:
         """
         from perdure.embed.dev_process import Blocked, Failed, Loaded, Started
 
+        if isinstance(report, Started):
+            write_ready(report.local_admin_url)
         if isinstance(report, Started) and self.opens_browser:
             self.opens_browser = False
             open_page(ui_url(report.admin_url))

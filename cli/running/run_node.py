@@ -19,6 +19,7 @@ from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError, SnapshotForeign
+from perdure.core.processes.ready_pipe import write_ready
 from perdure.core.unix_sockets import ADMIN_SOCKET
 from perdure.node.config.ignored_settings import Ignored, check_ignored, find_too_late, server_mode
 from perdure.node.config.logging_setup import start_logging
@@ -70,6 +71,7 @@ def serve(
 
     def report_ready(infos: list[ReadyInfo]) -> None:
         _warn(each.notice for each in find_too_late(loaded, infos[0].fixed_settings, mode))
+        write_ready(infos[0].local_admin_url)
         on_ready(infos)
 
     if mode is Mode.PROCESSES:

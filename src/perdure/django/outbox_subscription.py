@@ -1,7 +1,8 @@
 """A background process that subscribes the server to the project's outbox tables.
 
 ``manage.py perdure`` can't do this itself, because it execs the server. This process waits until
-the tables exist and the handlers are registered, creates the subscriptions, and exits.
+the server is ready, the tables exist and the handlers are registered. It then creates the
+subscriptions, and exits.
 """
 
 import os
@@ -13,9 +14,12 @@ from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
+from msgspec.structs import replace
 
 from perdure.core.clock import sleep
 from perdure.core.import_path import python_path
+from perdure.core.processes.own_server import ServerAddresses, set_own_server
+from perdure.core.processes.ready_pipe import open_ready_pipe, read_ready
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
 
@@ -27,6 +31,7 @@ _JSON = {"content-type": "application/json"}
 class Outbox(msgspec.Struct, frozen=True, kw_only=True):
     """The settings needed to subscribe a server to an outbox table."""
 
+    # Empty for the server that this process was started with.
     admin_url: str
     token: str | None
     # The database's alias in Django's settings.
@@ -41,6 +46,8 @@ class Outbox(msgspec.Struct, frozen=True, kw_only=True):
 class _Wanted(msgspec.Struct, frozen=True):
     # The server's process ID.
     server: int
+    # The file descriptor on which the server reports its admin URL.
+    ready_pipe: int
     outboxes: list[Outbox]
 
 
@@ -50,10 +57,11 @@ def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
     The process keeps trying for as long as the caller's PID is alive. The caller is expected to
     exec the server next, which keeps that PID.
     """
-    wanted = msgspec.json.encode(_Wanted(os.getpid(), [*outboxes]))
-    subprocess.run(
-        [sys.executable, "-m", __name__], input=wanted, env=os.environ | python_path(), check=True
-    )
+    environment, ready_pipe = os.environ | python_path(), open_ready_pipe()
+    wanted = msgspec.json.encode(_Wanted(os.getpid(), ready_pipe, [*outboxes]))
+    command = [sys.executable, "-m", __name__]
+    subprocess.run(command, input=wanted, env=environment, pass_fds=[ready_pipe], check=True)
+    os.close(ready_pipe)
 
 
 def subscribe(outbox: Outbox, schema: str) -> bool:
@@ -142,6 +150,17 @@ def _subscribe_when_ready(outbox: Outbox, server: int) -> None:
         )
 
 
+def _subscribe_all(wanted: _Wanted) -> None:
+    from perdure.django.message_outbox import HANDLER
+
+    if not (own_url := read_ready(wanted.ready_pipe)):
+        return
+    set_own_server(ServerAddresses(local_admin=own_url))  # so that the backends agree
+    outboxes = [replace(each, admin_url=each.admin_url or own_url) for each in wanted.outboxes]
+    for outbox in (*outboxes, *(replace(each, handler=HANDLER) for each in outboxes)):
+        _subscribe_when_ready(outbox, wanted.server)
+
+
 def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
@@ -159,13 +178,7 @@ def main() -> None:
             import django  # after the fork, so that the server doesn't wait for it
 
             django.setup()
-            from perdure.django.message_outbox import HANDLER
-
-            for outbox in wanted.outboxes:
-                _subscribe_when_ready(outbox, wanted.server)
-            for outbox in wanted.outboxes:
-                messages = msgspec.structs.replace(outbox, handler=HANDLER)
-                _subscribe_when_ready(messages, wanted.server)
+            _subscribe_all(wanted)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """Settings of the project. The test chooses its database and its server."""
 
+import json
 import os
 
 SECRET_KEY = "only for tests"
@@ -17,10 +18,6 @@ DATABASES = {
 TASKS = {
     "default": {
         "BACKEND": "perdure.django.Backend",
-        "OPTIONS": {
-            "outbox": True,
-            "url": os.environ["TEST_INGRESS"],
-            "admin_url": os.environ["TEST_ADMIN"],
-        },
+        "OPTIONS": {"outbox": True, **json.loads(os.environ["TEST_OPTIONS"])},
     }
 }

@@ -199,7 +199,7 @@ def _read_outboxes() -> Iterator[Outbox]:
             os.environ[f"{PASSWORD}{number}"] = password
             properties["password"] = f"env:{PASSWORD}{number}"
         yield Outbox(
-            admin_url=backend.admin_url,
+            admin_url=backend.options.get("admin_url", ""),
             token=backend.options.get("token"),
             database=backend.database,
             name=f"django-{backend.database}",
