@@ -3,6 +3,9 @@
 DJANGO_SERVICE = "DjangoTask"
 """The name of the service that runs Django's tasks, or its prefix before a dot."""
 
+OUTBOX_SERVICES = frozenset({"DjangoOutbox", "DjangoMessage"})
+"""The services that forward tasks and messages from Django's outbox."""
+
 TASK_REPORT = "task_finished"
 """The name of the step that sends Django's signal for a task that was interrupted."""
 

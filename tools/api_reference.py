@@ -44,7 +44,10 @@ _SECTIONS = {
     ),
     "Exactly-once transactions": ("", "create_step_table step_table prune_step_table"),
     "Transactional outbox": ("", "Outbox OutboxCall create_outbox_table outbox_table"),
-    "Time, randomness and context": ("", "now sleep_until rng uuid4 invocation Info label logger"),
+    "Time, randomness and context": (
+        "",
+        "now scheduled_time sleep_until rng uuid4 invocation Info label logger",
+    ),
     "Signals and awakeables": ("", "signal awakeable Awakeable resolve reject"),
     "Sagas, versioning and long loops": ("", "Saga changed continue_as_new"),
     "Calls between handlers": ("", "Handler BoundHandler CallOptions Call Sent running"),

@@ -14,6 +14,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import run_uuid, service_bucket_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
+from perdure.core.schedule_times import LOCAL_TIME_HEADER, PLANNED_HEADER
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
@@ -21,9 +22,9 @@ from perdure.engine.tables.schedules import Definition, Schedule
 from perdure.node.registry.calls import HandlerCall, parse_handler_path, resolve
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.schedules.fields import call_headers
+from perdure.node.schedules.zones import find_zone
 
 SCHEDULE_HEADER = "x-perdure-schedule"
-PLANNED_HEADER = "x-perdure-planned-at"
 PLANNED_IN_KEY = "{planned-at}"
 """A placeholder for the planned time in a key, which gives each run a separate workflow."""
 
@@ -58,6 +59,7 @@ class RunCalls:
                 *call_headers(row.definition),
                 (SCHEDULE_HEADER, name),
                 (PLANNED_HEADER, planned_at),
+                (LOCAL_TIME_HEADER, _format_local_time(planned_ms, row.definition.times.zone)),
             ),
             sink=run_sink(name, row.created_lsn, planned_ms),
             flow=row.definition.flow,
@@ -96,3 +98,9 @@ def _format_time(ms: int) -> str:
     """Formats a time like ``2026-01-31T12:00:00Z``, adding milliseconds only if needed."""
     moment = datetime.fromtimestamp(ms / 1000, UTC).replace(tzinfo=None)
     return f"{moment.isoformat(timespec='milliseconds' if ms % 1000 else 'seconds')}Z"
+
+
+def _format_local_time(ms: int, zone_name: str) -> str:
+    zone = find_zone(zone_name)
+    moment = datetime.fromtimestamp(ms / 1000, zone)
+    return f"{moment.isoformat(timespec='milliseconds' if ms % 1000 else 'seconds')}[{zone}]"

@@ -7,11 +7,12 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, NamedTuple
 
-from perdure.sdk.runtime import labels, logs, tracing
+from perdure.sdk.runtime import labels, logs, scheduled_times, tracing
 from perdure.sdk.source_location import is_users
 from perdure.sdk.steps.current_step import stubbed_in_parent
 from perdure.sdk.steps.django_locale import Locale, activate_locale, read_locale
 
+_OWN_MODULES = (labels, logs, scheduled_times)
 stubbed = dict[str, object]()
 """The running test's stubs, keyed by the ``qualified_name`` of the object being replaced."""
 _libraries = dict[str, object]()  # the modules that `_find_variables` can skip
@@ -53,14 +54,14 @@ def enter_context(step_context: StepContext) -> None:
 def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:
     """Yields ``(module name, attribute name, variable)`` for module-level context variables.
 
-    Only the user's modules and the SDK's ``logs`` and ``labels`` modules are searched.
+    Only the user's modules and those in ``_OWN_MODULES`` are searched.
     """
     for module_name, module in sys.modules.copy().items():
         if _libraries.get(module_name) is module:
             continue
         with suppress(AttributeError):  # avoid `vars`, which would load a lazy module
             members = object.__getattribute__(module, "__dict__")
-            if module in (logs, labels) or is_users(members.get("__file__") or "<none>"):
+            if module in _OWN_MODULES or is_users(members.get("__file__") or "<none>"):
                 for name, value in members.copy().items():
                     if type(value) is ContextVar:
                         yield module_name, name, value

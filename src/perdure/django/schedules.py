@@ -23,6 +23,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from perdure.core.errors import BadRequest
+from perdure.core.schedule_times import LOCAL_TIME_HEADER, PLANNED_HEADER
 from perdure.django.backend import as_call
 from perdure.django.declarations import (
     name_of,
@@ -37,6 +38,7 @@ from perdure.django.lookup import find_task
 from perdure.django.task_calls import call_task
 from perdure.django.tasks_api import Task
 from perdure.django.unique_tasks import fill_unique
+from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.schedule_shorthands import to_schedule
@@ -45,6 +47,8 @@ from perdure.sdk.api.steps import step
 
 # Imported by name and only for system checks, because it belongs to a higher layer.
 _SERVER_PARSER = "perdure.node.schedules.declared"
+# Passed on to the task, for ``scheduled_time``.
+_TIME_HEADERS = (PLANNED_HEADER, LOCAL_TIME_HEADER)
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -165,7 +169,8 @@ def _make_handler(name: str, entry: Entry) -> Handler[..., Any]:
         """Runs the scheduled task once, and waits for it to finish."""
         planned = await plan()
         handler = service_of(planned.separate_queue)(planned.path).run
-        await call_task(handler, replace(planned.call, enqueued_at=read_clock()))
+        times = {name: text for name, text in invocation().headers.items() if name in _TIME_HEADERS}
+        await call_task(handler, replace(planned.call, enqueued_at=read_clock()), times)
 
     options = HandlerOptions(schedule=entry.schedule)
     return Handler(

@@ -108,9 +108,11 @@ def start_task(task: Any, /, *args: Any, **kwargs: Any) -> Any:
     return Pending(_start(task, args, kwargs))
 
 
-def call_task(handler: Any, call: Enqueued) -> Call[Any]:
+def call_task(handler: Any, call: Enqueued, headers: dict[str, str] | None = None) -> Call[Any]:
     """Calls a task's handler with the task's options, and returns a future for its return value."""
-    future: Call[Any] = handler.using(**call_options(handler.target[1], call))(call)
+    options = call_options(handler.target[1], call)
+    options["headers"] |= headers or {}
+    future: Call[Any] = handler.using(**options)(call)
 
     def read_value(notification: Notification) -> Any:
         return read_result(handler.target[0].signature.result, notification).value

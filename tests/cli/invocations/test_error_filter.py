@@ -112,6 +112,52 @@ def test_error_filter_skips_handled_failures_and_is_repeated_in_advice(
     assert id == next(iter(client.list(key="e"))).id
 
 
+def test_retry_leaves_out_an_excluded_error(run: Run, client: SyncClient) -> None:
+    excluded = ("--exclude-error", "DECLINED", "--exclude-error", "ledger 8")
+    (row,) = run("list", "--status", "failed", *excluded, "--json").json["invocations"]
+    assert row["key"] == "a"
+    assert "1 of 1 continued" in run("retry", *excluded, "--yes").err
+    assert _failed_keys(client) == ["b", "c"]
+    assert run("retry", "--since", "1h", "--exclude-error", " ").code == 2
+
+
+def test_client_leaves_out_an_excluded_error(client: SyncClient) -> None:
+    assert sorted(each.key for each in client.list(exclude_error="ledger #")) == ["c", "d"]
+    assert client.list(status="failed", exclude_error=["declined", "7"]).retry().done == 1
+    assert _failed_keys(client) == ["a", "c"]
+    with pytest.raises(ValueError, match="only filter"):
+        client.list(exclude_error="declined").purge()
+    for empty in ("", []):
+        with pytest.raises(ValueError, match="empty"):
+            client.list(exclude_error=empty)
+
+
+def test_advice_repeats_the_exclusion(run: Run, client: SyncClient) -> None:
+    errors.update(e="bad address")
+    client.call(remind, "e")
+    done = run("retry", "--exclude-error", "card declined", "--dry-run")
+    assert "--include handled --exclude-error 'card declined'" in done.err
+
+
+def test_encrypted_error_is_never_assumed_not_to_match(run: Run, client: SyncClient) -> None:
+    errors.update(e="[encoded Declined at shop.py:12: AAAA]")
+    with suppress(TerminalError):
+        client.call(Invoice("e").run)
+    errors.clear()
+    refused = run("retry", "--exclude-error", "no funds", "--yes")
+    assert (refused.code != 0, "is encrypted" in refused.err) == (True, True)
+    with pytest.raises(TerminalError, match="is encrypted"):
+        client.list(status="failed", exclude_error="no funds").retry()
+    assert _failed_keys(client) == ["a", "b", "c", "e"]
+
+
+def test_list_shows_labels_if_there_are_any(run: Run, client: SyncClient) -> None:
+    heading, row = run("list", "--key", "c").out.splitlines()
+    assert row[heading.index("LABELS") :].startswith("customer=c-c ")
+    client.call(remind, "e")
+    assert "LABELS" not in run("list", "--service", "Reminders").out
+
+
 def test_summary_is_bounded_and_names_the_handlers_that_it_omits() -> None:
     common = [Failure(f"A/{n}/run", "A/run", {}, f"order {n} is late") for n in range(100)]
     rare = [Failure("B/pay", "B/pay", {"to": "\x1b[2J"}, "x" * n) for n in range(1, 31)]

@@ -10,7 +10,7 @@ from django.core.checks import run_checks
 from django.test import override_settings
 from tests.integrations.frameworks import django_pipeline as pipeline
 
-from perdure import Embedded, Schedule, Service
+from perdure import Embedded, Schedule, Service, scheduled_time
 from perdure.django import task_options
 from perdure.django.declarations import ATTRIBUTE, scheduled_tasks
 from perdure.django.execution import DjangoTask
@@ -44,6 +44,21 @@ def test_schedule_in_the_settings_runs_in_the_projects_zone(durable):
     assert (first.args, first.task.queue_name, first.task.priority) == (["daily"], "mail", 40)
     assert f"{first.enqueued_at.astimezone(ZoneInfo('Asia/Tokyo')):%H:%M}" == "03:00"
     assert round((second.enqueued_at - first.enqueued_at) / timedelta(hours=1)) == 24
+
+
+def test_task_reads_its_scheduled_time(durable, monkeypatch):
+    class Times(list):
+        def append(self, _):
+            super().append(scheduled_time())
+
+    monkeypatch.setattr(pipeline, "runs", Times())
+    with scheduling():
+        durable.run_schedules()
+        durable.advance(days=1)
+        pipeline.note_run.enqueue()
+        durable.run_tasks()
+    scheduled, enqueued = pipeline.runs
+    assert (f"{scheduled:%H:%M:%S} {scheduled.tzinfo}", enqueued) == ("03:00:00 Asia/Tokyo", None)
 
 
 def test_schedule_next_to_the_task(durable):

@@ -8,7 +8,7 @@ const WORDS = {
   handler: { is: "handler", not: "not_handler" },
   key: { is: "key" },
   label: { is: "label" },
-  error: { is: "error" },
+  error: { is: "error", not: "not_error" },
   deployment: { is: "deployment" },
   caller: { is: "caller" },
   result: { is: "result" },
@@ -21,6 +21,9 @@ const WORDS = {
 const isTime = (/** @type {string} */ text) => /^\d{4}-\d\d-\d\dT.+(Z|[+-]\d\d:\d\d)$/.test(text) && !Number.isNaN(Date.parse(text));
 /** @type {Record<string, (value: string) => boolean>} */
 const CHECKS = { range: (text) => range(text) !== null, created_after: isTime, created_before: isTime, label: (text) => text.indexOf("=") > 0, children: (text) => text === "hide", saga: (text) => text === "incomplete" };
+
+/** Returns what separates a parameter's values. An error's text may contain commas. @param {string} parameter */
+const separatorOf = (parameter) => (parameter === "not_error" ? "\n" : ",");
 
 /** All parameters that a filter can set. */
 export const PARAMETERS = Object.values(WORDS).flatMap((word) => Object.values(word));
@@ -47,7 +50,7 @@ export function parseFilter(text) {
     const former = found.parameters[parameter];
     const isLabel = parameter === "label";
     if (!parameter || (!value && quoted === undefined) || (former !== undefined && !minus && !isLabel) || CHECKS[parameter]?.(value) === false) found.wrong.push(whole);
-    else found.parameters[parameter] = [...(former === undefined ? [] : [former]), isLabel ? encodeLabel(value) : value].join(",");
+    else found.parameters[parameter] = [...(former === undefined ? [] : [former]), isLabel ? encodeLabel(value) : value].join(separatorOf(parameter));
   }
   return found;
 }
@@ -71,7 +74,7 @@ export function formatFilter(parameters) {
     for (const [kind, parameter] of Object.entries(word)) {
       const value = parameters[parameter];
       if (value === undefined) continue;
-      if (kind === "not") words.push(...value.split(",").map((each) => `-${name}:${quote(each)}`));
+      if (kind === "not") words.push(...value.split(separatorOf(parameter)).map((each) => `-${name}:${quote(each)}`));
       else if (name === "label") words.push(...value.split(",").map((each) => `label:${quote(decodeLabel(each))}`));
       else words.push(`${name}:${quote(value)}`);
     }

@@ -21,6 +21,13 @@ test("a filter is text and parameters at once", () => {
   assert.deepEqual(parseFilter(formatFilter(parameters)).parameters, parameters);
 });
 
+test("a filter excludes several errors, which may contain commas", () => {
+  const text = '-error:declined -error:"sorry, no funds"';
+  const { parameters } = parseFilter(text);
+  assert.deepEqual(parameters, { not_error: "declined\nsorry, no funds" });
+  assert.equal(formatFilter(parameters), text);
+});
+
 test("what a filter can't read is named, and the rest applies", () => {
   const { parameters, wrong } = parseFilter("hello colour:red service:Mails -key:4");
   assert.deepEqual([parameters, wrong], [{ service: "Mails" }, ["hello", "colour:red", "-key:4"]]);
@@ -45,7 +52,7 @@ test("words of a filter are completed from what is registered", () => {
   const services = [{ name: "Checkout", handlers: handlers("run", "approve") }, { name: "Mails", handlers: handlers("confirm", "run") }];
   const words = (text) => completions(text, { services, deployments: [{ id: "dp_1" }] }).map(({ word }) => word);
   assert.deepEqual(words("ser"), ["service:"]);
-  assert.deepEqual(words("-"), ["-service:", "-handler:"]);
+  assert.deepEqual(words("-"), ["-service:", "-handler:", "-error:"]);
   assert.deepEqual(words("service:out"), ["service:Checkout"]);
   assert.deepEqual(words("handler:"), ["handler:run", "handler:approve", "handler:confirm"]);
   assert.deepEqual(words("service:Mails -handler:r"), ["-handler:confirm", "-handler:run"]);
