@@ -32,9 +32,7 @@ from perdure.node.ingress import routes
 from perdure.node.partition.gateway import LocalGateway
 from perdure.sdk.client import bulk_sends
 from perdure.sdk.client.async_client import Client
-from perdure.sdk.client.transport import Transport
 from perdure.sdk.serialization.error_codec import from_failure, to_failure
-from perdure.web.request_stream import StreamFailure
 
 mail = Service("BulkMail", elsewhere=True)
 
@@ -125,16 +123,17 @@ def test_a_large_input_is_sent_alone(client: SyncClient, paths: list[str]) -> No
 @pytest.mark.parametrize("prefix", [None, '"ü' * 100], ids=["generated keys", "escaped keys"])
 def test_encoded_requests_fill_up_to_a_mebibyte(client: SyncClient, prefix: str | None) -> None:
     with patch.object(Client, "fetch", autospec=True, side_effect=Client.fetch) as fetch:
-        client.using(idempotency_key=prefix, delay=3600).send_many(measure, ["x" * 2 * KIB] * 500)
+        call = client.using(idempotency_key=prefix, delay=3600)
+        call.send_many(measure, ["x" * 2 * KIB] * 500, key=prefix and "position")
     first, second = (len(call.args[3]) for call in fetch.call_args_list)
     assert second < MIB - 4 * KIB < first <= MIB
 
 
 def test_ids_are_independent_of_how_inputs_are_split(client: SyncClient) -> None:
     keyed, inputs = client.using(idempotency_key=" split"), ["a"] * 7
-    together = keyed.send_many(measure, inputs)
+    together = keyed.send_many(measure, inputs, key="position")
     with patch.object(bulk_sends, "BULK_SEND_INPUTS_MAX", 3):
-        assert keyed.send_many(measure, inputs) == together
+        assert keyed.send_many(measure, inputs, key="position") == together
 
 
 def test_low_size_limit_is_not_blamed_on_the_release(client: SyncClient, caplog) -> None:
@@ -177,19 +176,18 @@ def test_unsuitable_arguments(client: SyncClient, paths, target: Any, inputs: An
 def test_a_key_makes_an_interrupted_batch_safe_to_repeat(client: SyncClient, paths) -> None:
     keyed, add = client.using(idempotency_key="import"), BulkLog("b").add
     with pytest.raises(TypeError, match="accepted at least 3"):
-        keyed.send_many(add, [0, 1, 2, 3, object()])
-    handles = keyed.send_many(add, range(5))
+        keyed.send_many(add, [0, 1, 2, 3, object()], key="position")
+    handles = keyed.send_many(add, range(5), key="position")
     assert handles[-1].result() == [0, 1, 2, 3, 4]
     assert client.lookup(add, idempotency_key="import/3").id == handles[3].id
 
 
-def test_own_keys_make_an_edited_list_safe_to_repeat(client: SyncClient, paths, caplog) -> None:
+def test_own_keys_make_an_edited_list_safe_to_repeat(client: SyncClient, paths) -> None:
     keyed, add = client.using(idempotency_key="edited"), BulkLog("keys").add
     keyed.send_many(add, [5, 0, 7], key=lambda line: line)
     handles = keyed.send_many(add, iter([8, 7, 0, 5, 8, 9]), key=lambda line: line)
     assert handles[-1].result() == [5, 0, 7, 8, 9]
     assert client.lookup(add, idempotency_key="edited/0").id == handles[2].id
-    assert "skipped" not in caplog.text
 
 
 @pytest.mark.parametrize("key", ["Müller/ß x", " padded ", UUID(int=7), -1])
@@ -213,38 +211,28 @@ def test_keys_are_computed_in_the_callers_thread(client: SyncClient) -> None:
     assert threads == [get_ident()]
 
 
-def test_skipped_positions_are_counted_in_one_warning(client: SyncClient, paths, caplog) -> None:
-    keyed = client.using(idempotency_key="positions")
-    keyed.send_many(measure, ["a"] * 4)
-    client.using(idempotency_key="joined", unique="one", delay=60).send_many(measure, ["a", "b"])
-    assert "skipped" not in caplog.text
-    keyed.send_many(measure, ["b"] * 4)  # the last one is sent alone
-    assert caplog.text.count("send_many skipped") == caplog.text.count("skipped 4 of") == 1
-
-
-def test_the_clients_own_retry_skips_nothing(client: SyncClient, caplog) -> None:
-    exchange, lost = Transport.exchange, []
-
-    async def lose_first_response(self: Transport, *args: Any) -> Any:
-        response = await exchange(self, *args)
-        if lost:
-            return response
-        lost.append(response)
-        return StreamFailure("timeout", "no response")
-
-    with patch.object(Transport, "exchange", lose_first_response):
-        client.using(idempotency_key="retried").send_many(measure, ["a", "b"])
-    assert lost
-    assert "skipped" not in caplog.text
+@pytest.mark.parametrize(
+    ("prefix", "key", "message"),
+    [
+        ("launch", None, "requires key="),
+        (None, "position", "requires an idempotency key"),
+        ("launch", "id", "must be a function"),
+    ],
+)
+def test_key_must_suit_the_idempotency_key(client: SyncClient, paths, prefix, key, message) -> None:
+    for inputs in (["a", "b"], []):
+        with pytest.raises(TypeError, match=message):
+            client.using(idempotency_key=prefix).send_many(measure, inputs, key=key)
+    assert paths == []
 
 
 def test_server_without_bulk_sends_gets_single_sends(client: SyncClient, paths, caplog) -> None:
     keyed = client.using(idempotency_key="old", scope="acme")
     with patch.object(routes, "SEND_MANY", "unknown"):
-        before = keyed.send_many(measure, ["a", "bb"])
+        before = keyed.send_many(measure, ["a", "bb"], key="position")
     assert len(paths) == 3
     assert caplog.text.count("one by one") == caplog.text.count("rejected it") == 1
-    assert keyed.send_many(measure, ["a", "bb"]) == before
+    assert keyed.send_many(measure, ["a", "bb"], key="position") == before
     assert [each.result() for each in before] == [1, 2]
 
 

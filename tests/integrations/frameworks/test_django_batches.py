@@ -104,11 +104,11 @@ def test_a_refused_task_is_raised_after_the_others_are_sent(verbs, enqueued) -> 
 def test_send_many_waits_for_the_commit(verbs) -> None:
     keyed = client.using(idempotency_key="texts")
     with transaction.atomic():
-        deferred = keyed.send_many(echo, ["a", "b"])
+        deferred = keyed.send_many(echo, ["a", "b"], key="position")
         assert verbs == []
     assert [each.result() for each in deferred] == ["a", "b"]
     verbs.clear()
-    assert keyed.send_many(echo, ["a", "b"]) == deferred
+    assert keyed.send_many(echo, ["a", "b"], key="position") == deferred
     assert len(async_to_sync(aclient.send_many)(echo, ["c", "d"])) == 2
     assert verbs == ["send-many"] * 2
 

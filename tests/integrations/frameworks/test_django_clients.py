@@ -136,22 +136,19 @@ def test_kept_options_use_the_context_of_the_send(engine, tenant, value):
     assert [run.result() for run in engine.client.list(handler=read_tenant)] == [value] * 10
 
 
-def test_deferred_bulk_send_warns_of_skipped_positions_on_commit(engine, caplog):
+def test_deferred_bulk_send_with_an_idempotency_key_requires_key(engine):
     keyed = client.using(idempotency_key="launch")
-    keyed.send_many(echo, ["a", "b"])
-    with transaction.atomic():
-        keyed.send_many(echo, ["c", "a", "b"])
-        assert "skipped" not in caplog.text
-    assert caplog.text.count("send_many skipped") == caplog.text.count("skipped 2 of") == 1
+    with transaction.atomic(), pytest.raises(TypeError, match="requires key="):
+        keyed.send_many(echo, ["a", "b"])
+    assert list(engine.client.list(handler=echo)) == []
 
 
-def test_deferred_bulk_send_with_own_keys(engine, caplog):
+def test_deferred_bulk_send_with_own_keys(engine):
     client.using(idempotency_key="launch").send_many(echo, ["a", "b"], key=str)
     with transaction.atomic():
         send_many = async_to_sync(aclient.using(idempotency_key="launch").send_many)
         send_many(echo, ["c", "a", "b"], key=str)
     assert sorted(run.result() for run in engine.client.list(handler=echo)) == ["a", "b", "c"]
-    assert "skipped" not in caplog.text
 
 
 @pytest.mark.parametrize("key", ["order 1", " order 1\t"])
