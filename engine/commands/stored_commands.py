@@ -9,6 +9,7 @@ import msgspec
 from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.engine.commands.commands import (
     Attach,
+    ClaimKey,
     Command,
     Invoke,
     LeaveInvocation,
@@ -20,7 +21,15 @@ from perdure.engine.tables.invocations import FlowControl, Source
 
 # The last field that each struct had, up to and including an apply version.
 _LAST_FIELDS: dict[type, dict[int, str]] = {
-    Invoke: {5: "coalescing", 6: "deadline_ms", 7: "host", 8: "seed", 11: "has_child_blocks"},
+    Invoke: {
+        5: "coalescing",
+        6: "deadline_ms",
+        7: "host",
+        8: "seed",
+        11: "has_child_blocks",
+        13: "failure_retention_ms",
+    },
+    ClaimKey: {13: "is_lookup"},
     CoalescingOptions: {5: "takes_lists", 7: "on_conflict", 9: "is_compensation"},
     Source: {6: "request", 12: "is_cleanup"},
     FlowControl: {6: "pools"},

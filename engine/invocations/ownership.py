@@ -22,6 +22,7 @@ from perdure.engine.commands.commands import Withdraw
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, kill
 from perdure.engine.invocations.keyed_calls import one_way_sink
+from perdure.engine.invocations.shared_calls import find_linked
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.calls import CANCELLED, STARTER_LEFT, CancelCount, Mark
 from perdure.engine.tables.invocations import (
@@ -53,6 +54,8 @@ def withdraw(context: ApplyContext, command: Withdraw) -> None:
     """Withdraws a handler's calls from an invocation, and stops it if nobody else needs it."""
     store, row = context.store, context.store.invocations.get(command.id)
     if row is None:
+        if (linked := find_linked(store, command.id)) is not None:
+            withdraw(context, replace(command, id=linked))
         return
     is_shareable = row.spec.idempotency_key is not None or _is_separate_rerun(row.spec)
     if isinstance(row, Completed):

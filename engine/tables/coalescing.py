@@ -5,6 +5,7 @@
 | ``gathering`` | group | ``OpenGroup``, until the shared invocation starts |
 | ``gathered`` | id of a batch, u32 number | ``CoalescedInput``, until the batch starts |
 | ``joined`` | id of a call | id and first LSN of the shared invocation |
+| | id that a tenant's call expected | id of the invocation with its idempotency key, and ``=`` |
 | | digest of a unique key | id of the key's latest invocation (``replace`` policy only) |
 | | digest of a debounced group | id of the group's latest invocation |
 

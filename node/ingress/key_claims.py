@@ -15,6 +15,7 @@ from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.actions import Accepted, Outcome
 from perdure.engine.commands.commands import ClaimKey, Command, Invoke
+from perdure.engine.invocations.tenant_keys import tenant_of
 from perdure.node.ingress.pending_requests import Pending, PendingCall, PendingSend
 
 Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], None]
@@ -56,4 +57,5 @@ def claim_and_invoke(call: Invoke, pending: PendingCall | PendingSend, propose: 
     def submit(claim: ClaimKey) -> None:
         propose(claim, key, pending, lambda outcome: on_claimed(claim, outcome))
 
-    submit(ClaimKey(key, call.id, retention_ms=call.completion_retention_ms))
+    tenant = tenant_of(call.tenant_variables, call.input) if call.tenant_variables else None
+    submit(ClaimKey(key, call.id, retention_ms=call.completion_retention_ms, tenant=tenant))

@@ -72,6 +72,14 @@ class BulkSend(msgspec.Struct, frozen=True):
     send: Call
 
 
+class KeyedCall(msgspec.Struct, frozen=True):
+    """A call that is identified by its idempotency key. ``id`` is its ID without a tenant."""
+
+    id: InvocationId
+    service: str
+    handler: str
+
+
 class Fetch(msgspec.Struct, frozen=True):
     """A request for an invocation's result or status.
 
@@ -79,7 +87,7 @@ class Fetch(msgspec.Struct, frozen=True):
     the response is immediate.
     """
 
-    id: InvocationId
+    id: InvocationId | KeyedCall
     verb: Verb
     # True if ``id`` was derived from a workflow key, and refers to that key's latest use.
     is_key: bool = False
@@ -305,7 +313,8 @@ def _invocation(rest: list[str], type_of: TypeOf) -> Fetch:
     verb = _parse_verb(rest[-1])
     key = decode_segment(rest[1]) if is_keyed else None
     idempotency_key = decode_segment(rest[-2])
-    return Fetch(idempotent_invocation_id(rest[0], key, rest[-3], idempotency_key), verb)
+    id = idempotent_invocation_id(rest[0], key, rest[-3], idempotency_key)
+    return Fetch(KeyedCall(id, rest[0], rest[-3]), verb)
 
 
 def _workflow(rest: list[str], type_of: TypeOf) -> Fetch:

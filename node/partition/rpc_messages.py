@@ -65,6 +65,8 @@ class FindInvocation(Request[InvocationFound], frozen=True, tag=0x0404):
     invocation: InvocationId
     # Whether ``invocation`` was derived from a workflow key. See ``Gateway.look_up``.
     is_key: bool = False
+    # See ``encode_tenant``.
+    tenant: bytes = b""
 
 
 class KeyHolderFound(Message, frozen=True, tag=0x0438):
@@ -79,6 +81,8 @@ class FindKeyHolder(Request[KeyHolderFound], frozen=True, tag=0x0439):
     partition: int
     digest: bytes
     workflow: InvocationId | None = None
+    # See ``encode_tenant``.
+    tenant: bytes = b""
 
 
 class WaitsFound(Message, frozen=True, tag=0x043A):

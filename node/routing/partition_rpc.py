@@ -44,6 +44,7 @@ from perdure.node.partition.rpc_messages import (
 )
 from perdure.node.routing.leader_requests import (
     as_outcome_unknown,
+    decode_tenant,
     find_confirmed,
     find_confirmed_holder,
     invocation_of,
@@ -154,7 +155,8 @@ class PartitionRpc:
         local = self._led(request.partition)
 
         async def look() -> InvocationFound:
-            lookup = await find_confirmed(local, request.invocation, request.is_key)
+            tenant = decode_tenant(request.tenant)
+            lookup = await find_confirmed(local, request.invocation, request.is_key, tenant)
             if lookup is None:
                 return InvocationFound(target=None, result=None, expires_at_ms=0)
             return InvocationFound(
@@ -167,7 +169,8 @@ class PartitionRpc:
         local = self._led(request.partition)
 
         async def look() -> KeyHolderFound:
-            holder = await find_confirmed_holder(local, request.digest, request.workflow)
+            tenant = decode_tenant(request.tenant)
+            holder = await find_confirmed_holder(local, request.digest, request.workflow, tenant)
             return KeyHolderFound(holder)
 
         self._replies.start(look(), respond)

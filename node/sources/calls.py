@@ -177,6 +177,7 @@ class RecordCalls:
             input=input,
             flow=flow,
             coalescing=coalescing,
+            tenant_variables=callee.route.tenant_variables,
         )
 
     def _add_options(

@@ -93,14 +93,16 @@ class MetadataEntry(_message.Message):
     def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class FindInvocation(_message.Message):
-    __slots__ = ("partition", "invocation", "is_key")
+    __slots__ = ("partition", "invocation", "is_key", "tenant")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     INVOCATION_FIELD_NUMBER: _ClassVar[int]
     IS_KEY_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
     partition: int
     invocation: bytes
     is_key: bool
-    def __init__(self, partition: _Optional[int] = ..., invocation: _Optional[bytes] = ..., is_key: _Optional[bool] = ...) -> None: ...
+    tenant: bytes
+    def __init__(self, partition: _Optional[int] = ..., invocation: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., tenant: _Optional[bytes] = ...) -> None: ...
 
 class InvocationFound(_message.Message):
     __slots__ = ("target", "success", "failure", "expires_at_ms", "is_started", "id")
@@ -119,14 +121,16 @@ class InvocationFound(_message.Message):
     def __init__(self, target: _Optional[_Union[Target, _Mapping]] = ..., success: _Optional[_Union[Success, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., expires_at_ms: _Optional[int] = ..., is_started: _Optional[bool] = ..., id: _Optional[bytes] = ...) -> None: ...
 
 class FindKeyHolder(_message.Message):
-    __slots__ = ("partition", "digest", "workflow")
+    __slots__ = ("partition", "digest", "workflow", "tenant")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
     partition: int
     digest: bytes
     workflow: bytes
-    def __init__(self, partition: _Optional[int] = ..., digest: _Optional[bytes] = ..., workflow: _Optional[bytes] = ...) -> None: ...
+    tenant: bytes
+    def __init__(self, partition: _Optional[int] = ..., digest: _Optional[bytes] = ..., workflow: _Optional[bytes] = ..., tenant: _Optional[bytes] = ...) -> None: ...
 
 class KeyHolderFound(_message.Message):
     __slots__ = ("invocation",)

@@ -82,6 +82,7 @@ _AS_WRITTEN = (
     "test_statistics.py",
     "test_step_marks.py",
     "test_sticky_hosts.py",
+    "test_tenant_keys.py",
     "test_timer_table.py",
     "test_transitions.py",
     "test_unique_versions.py",

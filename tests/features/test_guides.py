@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
-from contextvars import copy_context
 from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -414,22 +413,13 @@ async def test_clients_call_and_deduplicate(open_guide: Open) -> None:
             assert guide.order.is_new is is_new
 
 
-def test_a_tenant_in_the_key_keeps_results_apart(open_guide: Open, durable) -> None:
+def test_tenants_have_their_own_results(open_guide: Open, durable) -> None:
     guide = open_guide("middleware.md")
     guide.run("propagate(")
     try:
-        guide.run("async def collect")
+        guide.run("def test_each_tenant")
         durable.serve(guide.shop)
-
-        def send(tenant: str):
-            guide.tenant.set(tenant)
-            return durable.client.using(delay=60).send(guide.collect, 17)
-
-        first, other, again = (copy_context().run(send, each) for each in ("a", "b", "a"))
-        assert first.id == again.id
-        assert [first.result(), other.result()] == ["charged 990 for a", "charged 990 for b"]
-        with pytest.raises(TerminalError, match="tenant"):
-            durable.client.send(guide.collect, 17)
+        guide.test_each_tenant_gets_its_own_result(durable)
     finally:
         del propagated[guide.tenant]
 

@@ -14,6 +14,8 @@ from tests.simulation.harness.product.invariants import INVARIANTS
 from tests.simulation.harness.product.late.invariants import INVARIANTS as LATE_INVARIANTS
 from tests.simulation.harness.product.late.mutations import MUTATIONS as LATE_MUTATIONS
 from tests.simulation.harness.product.mutations import MUTATIONS, Mutation
+from tests.simulation.harness.product.tenants.mutations import MUTATIONS as TENANT_MUTATIONS
+from tests.simulation.harness.product.tenants.simulation import INVARIANT_NAMES as TENANT_INVARIANTS
 
 
 def test_every_invariant_has_a_mutation() -> None:
@@ -22,12 +24,20 @@ def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
     assert {mutation.invariant for mutation in ARCHIVE_MUTATIONS} == set(ARCHIVE_INVARIANTS)
     assert {mutation.invariant for mutation in LATE_MUTATIONS} == LATE_INVARIANTS.keys()
+    assert {mutation.invariant for mutation in TENANT_MUTATIONS} == set(TENANT_INVARIANTS)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     "mutation",
-    [*MUTATIONS, *TREE_MUTATIONS, *EDIT_MUTATIONS, *ARCHIVE_MUTATIONS, *LATE_MUTATIONS],
+    [
+        *MUTATIONS,
+        *TREE_MUTATIONS,
+        *EDIT_MUTATIONS,
+        *ARCHIVE_MUTATIONS,
+        *LATE_MUTATIONS,
+        *TENANT_MUTATIONS,
+    ],
     ids=lambda mutation: mutation.rule,
 )
 def test_mutation_is_noticed(mutation: Mutation) -> None:

@@ -46,9 +46,11 @@ from perdure.core.ids import (
     parse_invocation_id,
     partition_of,
 )
+from perdure.core.tenants import Tenant
 from perdure.engine.tables.keys import after_prefix, object_group
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.model import Registry, Service
+from perdure.node.registry.tenants import tenant_variables
 
 # The maximum number of results, and of services or handlers that a search checks.
 FIND_HITS_MAX = 50
@@ -195,7 +197,9 @@ def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, H
                 service=service.name,
                 handler=handler,
             )
-            yield idempotent_invocation_id(service.name, None, handler, text), hit
+            yield (plain := idempotent_invocation_id(service.name, None, handler, text)), hit
+            if variables := tenant_variables(service):
+                yield Tenant(variables, ()).own_id(plain), hit
 
 
 async def _find_streams(context: Context, text: str, caller: Caller) -> list[Hit] | None:

@@ -7,6 +7,7 @@ import msgspec
 from django.db import Error, connections
 from msgspec.structs import replace
 
+from perdure.core.tenants import TENANT_METADATA
 from perdure.django import outbox
 from perdure.django.json_values import check_size
 from perdure.django.messages import Message, post
@@ -31,7 +32,8 @@ _OVERDUE_MINUTES = 5  # the server reads the table every second
 _SENDER_HEADER = "x-perdure-sender-id"
 
 
-class DjangoMessage(Object, elsewhere=True):
+# Its idempotency keys are task IDs, by which ``get_result`` must find it for any tenant.
+class DjangoMessage(Object, elsewhere=True, metadata={TENANT_METADATA: "{}"}):
     """Delivers sends, signals and cancellations from the outbox.
 
     Messages for the same invocation, object or workflow share a key, called their *lane*, and are

@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.hashing import idempotent_invocation_id, key_partition_key, workflow_invocation_id
 from perdure.core.ids import (
+    InvocationId,
     format_invocation_id,
     parse_awakeable_id,
     parse_invocation_id,
@@ -30,6 +31,7 @@ from perdure.sdk.client.receipts import may_join
 from perdure.sdk.client.responses import OnResponse
 from perdure.sdk.client.signals import send_signal
 from perdure.sdk.own_log import warn_unsupported
+from perdure.sdk.runtime.propagation import separate_id
 
 Kind = Literal["send", "resolve", "reject", "cancel", "task"]
 _CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
@@ -86,7 +88,7 @@ def make_send(
         ValueError: The server would reject the request.
     """
     handler, key = target_of(target)
-    service, idempotency_key = handler.service_name, find_key(headers)
+    service = handler.service_name
     name = "/".join(part for part in (service, key, handler.name) if part is not None)
     check_request(name, key, headers, scope)
     check_size(body, f"the arguments of {name}")
@@ -94,11 +96,7 @@ def make_send(
         # The call may join an existing invocation, so its ID can't be computed in advance.
         id, lane = None, _format_lane(key_partition_key(scope or key or service))
     else:
-        id = format_invocation_id(
-            workflow_invocation_id(service, key or "", scope)
-            if idempotency_key is None
-            else idempotent_invocation_id(service, key, handler.name, idempotency_key, scope)
-        )
+        id = format_invocation_id(_predict_id(service, key, handler.name, headers, scope))
         lane = lane_of(id)
     return Message(
         kind="send",
@@ -177,6 +175,16 @@ async def post(
     if options and APPLIED_HEADER not in dict(reply.headers):
         warn_unsupported(f"a call of {message.target}", ", ".join(options))
     return str(msgspec.json.decode(reply.body)["invocationId"]) if is_send else message.id
+
+
+def _predict_id(
+    service: str, key: str | None, handler: str, headers: dict[str, str], scope: str | None
+) -> InvocationId:
+    """Derives a send's invocation ID from its workflow key or its idempotency key and tenant."""
+    if (idempotency_key := find_key(headers)) is None:
+        return workflow_invocation_id(service, key or "", scope)
+    id = idempotent_invocation_id(service, key, handler, idempotency_key, scope)
+    return separate_id(id, idempotency_key, headers)
 
 
 def _format_lane(partition_key: int) -> str:

@@ -136,6 +136,18 @@ def test_kept_options_use_the_context_of_the_send(engine, tenant, value):
     assert [run.result() for run in engine.client.list(handler=read_tenant)] == [value] * 10
 
 
+def test_deferred_send_knows_its_tenants_id_before_the_commit(tenant, engine):
+    with transaction.atomic():
+        handles = []
+        for name in ("acme", "Müller", "acme", "nobody", None):
+            tenant.set(name)
+            handles.append(client.using(idempotency_key="a").send(read_tenant, 1))
+        ids = [each.id for each in handles]
+    results = [engine.client.invocation(read_tenant, id).result() for id in ids]
+    assert results == ["acme", "Müller", "acme", "nobody", "nobody"]
+    assert len(set(ids)) == len([*engine.client.list(handler=read_tenant)]) == 3
+
+
 def test_deferred_bulk_send_with_an_idempotency_key_requires_key(engine):
     keyed = client.using(idempotency_key="launch")
     with transaction.atomic(), pytest.raises(TypeError, match="requires key="):

@@ -329,6 +329,17 @@ def test_unique_task_is_joined_however_it_is_enqueued(durable):
     assert calls == ["other", "acme", "acme"]
 
 
+def test_each_tenant_has_its_own_unique_task(durable, tenant):
+    task_options(unique=Unique())(sync_account)
+    results = []
+    for name in ("acme", "globex", "acme"):
+        tenant.set(name)
+        results.append(later(sync_account).enqueue(name))
+    durable.run_tasks()
+    assert [refreshed(each).return_value for each in results] == ["acme", "globex", "acme"]
+    assert sorted(calls) == ["acme", "globex"]
+
+
 def test_unique_task_is_replaced(durable):
     task_options(unique=Unique(replace=True))(sync_account)
     results = [later(sync_account).enqueue(tenant) for tenant in "ab"]

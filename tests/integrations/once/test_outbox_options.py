@@ -195,6 +195,8 @@ def test_server_reads_past_delayed_and_duplicate_sends(servers):
                 {"scope": "acme", "labels": {"is": "last"}},
             ):
                 Outbox(table=table).using(**options).send(db, app.introduce)
+            app.tenant.set("globex")
+            Outbox(table=table).using(idempotency_key="a").send(db, app.introduce)
         with httpx.Client(base_url=engine.admin_url, trust_env=False, timeout=60) as admin:
             admin.put("/perdure/databases/main", json={"properties": properties}).raise_for_status()
             admin.post("/subscriptions", json=subscription).raise_for_status()
@@ -202,6 +204,8 @@ def test_server_reads_past_delayed_and_duplicate_sends(servers):
             [last] = wait_for(lambda: [*client.list(labels={"is": "last"})])
             assert last.result()["tenant"] == "acme"
             wait_for(lambda: len([*client.list(status="scheduled")]) == 2)
+            wait_for(lambda: len([*client.list(handler=app.introduce)]) == 4)
+            assert client.lookup(app.introduce, idempotency_key="a").result()["tenant"] == "globex"
     server.query(f"drop table {table}")
 
 

@@ -8,6 +8,7 @@ from perdure.core.errors import BadRequest
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
 from perdure.core.ids import InvocationId, format_invocation_id, make_invocation_id
 from perdure.node.ingress.invocation_targets import parse_target
+from perdure.node.ingress.routes import KeyedCall
 
 ID = make_invocation_id(7, 9)
 CALL = {"target": "idempotentInvocation", "service": "S", "handler": "h", "idempotencyKey": "i"}
@@ -21,12 +22,15 @@ FLOW = {"target": "workflow", "workflowName": "W", "workflowKey": "k"}
         ({**FLOW, "unknown": [1]}, workflow_invocation_id("W", "k")),
         ({**FLOW, "scope": None}, workflow_invocation_id("W", "k")),
         ({**FLOW, "scope": ""}, workflow_invocation_id("W", "k")),
-        (CALL, idempotent_invocation_id("S", None, "h", "i")),
-        ({**CALL, "key": None}, idempotent_invocation_id("S", None, "h", "i")),
-        ({**CALL, "key": ""}, idempotent_invocation_id("S", "", "h", "i")),
-        ({**CALL, "key": "k"}, idempotent_invocation_id("S", "k", "h", "i")),
+        (CALL, KeyedCall(idempotent_invocation_id("S", None, "h", "i"), "S", "h")),
+        ({**CALL, "key": None}, KeyedCall(idempotent_invocation_id("S", None, "h", "i"), "S", "h")),
+        ({**CALL, "key": ""}, KeyedCall(idempotent_invocation_id("S", "", "h", "i"), "S", "h")),
+        ({**CALL, "key": "k"}, KeyedCall(idempotent_invocation_id("S", "k", "h", "i"), "S", "h")),
         ({**FLOW, "scope": "s"}, workflow_invocation_id("W", "k", "s")),
-        ({**CALL, "scope": "s"}, idempotent_invocation_id("S", None, "h", "i", "s")),
+        (
+            {**CALL, "scope": "s"},
+            KeyedCall(idempotent_invocation_id("S", None, "h", "i", "s"), "S", "h"),
+        ),
     ],
 )
 def test_valid_targets(document: dict[str, object], expected: InvocationId) -> None:

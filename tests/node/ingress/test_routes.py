@@ -15,6 +15,7 @@ from perdure.node.ingress.routes import (
     Fetch,
     FetchByBody,
     Health,
+    KeyedCall,
     Request,
     Verb,
     decode_segment,
@@ -78,8 +79,8 @@ def test_calls(target: str, expected: Call) -> None:
     assert parse(target) == expected
 
 
-GREETER = idempotent_invocation_id("Greeter", None, "greet", "k1")
-COUNTER = idempotent_invocation_id("Counter", "a/b", "add", "k 1/€")
+GREETER = KeyedCall(idempotent_invocation_id("Greeter", None, "greet", "k1"), "Greeter", "greet")
+COUNTER = KeyedCall(idempotent_invocation_id("Counter", "a/b", "add", "k 1/€"), "Counter", "add")
 WORKFLOW = workflow_invocation_id("Flow", "w 1")
 
 OTHERS = [

@@ -20,6 +20,7 @@ from tests.simulation.harness.product.player import OutOfTime, play
 from tests.simulation.harness.product.program import RETENTION_S, World, acting_on
 from tests.simulation.harness.product.scenario import Scenario
 from tests.simulation.harness.product.single_node import SingleNode
+from tests.simulation.harness.product.tenants.services import World as TenantWorld
 
 CRASHED = "simulation-crashed"
 """Reported like a violated invariant if the scenario couldn't be played to its end."""
@@ -33,7 +34,7 @@ class Report(NamedTuple):
 
     violations: dict[str, list[str]]
     cases: Counter[str]
-    ledger: Ledger | TreeWorld | EditWorld | ArchiveWorld
+    ledger: Ledger | TreeWorld | EditWorld | ArchiveWorld | TenantWorld
 
     def add(self, name: str, verdicts: Verdicts) -> None:
         for holds, evidence in verdicts:
