@@ -14,11 +14,10 @@ from perdure import Embedded, Service, invocation
 from perdure.core.durations import parse_duration
 from perdure.core.errors import PerdureError
 from perdure.core.hashing import key_partition_key
-from perdure.core.schedule_times import PLANNED_HEADER
+from perdure.core.schedule_times import PLANNED_HEADER, SCHEDULE_HEADER
 from perdure.engine.commands.commands import PutSchedule
 from perdure.engine.tables.schedules import Definition, Times
 from perdure.node.partition.gateway import Gateway
-from perdure.node.schedules.calls import SCHEDULE_HEADER
 from perdure.node.schedules.intervals import read_time
 from perdure.node.schedules.occurrences import read_times
 from perdure.node.schedules.zones import find_zone

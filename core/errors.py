@@ -825,6 +825,11 @@ class BlockedCleanup(AttemptError):
     title = "a cancelled handler fails before it can clean up"
 
 
+class OldKey(AttemptError):
+    code = "PY0009"
+    title = "a step's idempotency key may have been forgotten"
+
+
 class SelfCall(AttemptError):
     code = "CALL0001"
     title = "possible deadlock: a handler is calling its own object"

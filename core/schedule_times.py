@@ -1,5 +1,8 @@
 """The headers in which a schedule passes each run its scheduled time."""
 
+SCHEDULE_HEADER = "x-perdure-schedule"
+"""The name of the schedule."""
+
 PLANNED_HEADER = "x-perdure-planned-at"
 """The time in UTC, such as ``2026-01-31T23:30:00Z``."""
 

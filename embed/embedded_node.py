@@ -115,7 +115,7 @@ class EmbeddedNode:
         is_in_turns = self._services.on_head is None
         endpoint = Endpoint(uri=normalize_uri(URL), use_http_11=is_in_turns)
         discovery = await self.node.components.discovery.discover(endpoint)
-        check_discovered(discovery.discovered)
+        check_discovered(discovery.discovered, self.node.components.registry.registry)
         if not self._has_schedules:
             discovered = without_declarations(discovery.discovered)
             discovery = msgspec.structs.replace(discovery, discovered=discovered)

@@ -34,6 +34,7 @@ from perdure.engine.commands.commands import (
     DataLoss,
     Invoke,
     PeerDataLoss,
+    RejoinSchedule,
     RequestResult,
     RequestResults,
     SkipMessages,
@@ -210,7 +211,7 @@ def request_results(context: ApplyContext, command: RequestResults) -> None:
 
 def _requests_of(
     context: ApplyContext, caller: InvocationId
-) -> Iterable[RequestResult | Attach | Withdraw]:
+) -> Iterable[RequestResult | Attach | RejoinSchedule | Withdraw]:
     """Returns a request for each result that an invocation or schedule is waiting for.
 
     The cancellations of those calls follow, because they may have been lost too.
@@ -232,7 +233,11 @@ def _requests_of(
         for request in requests
         if request.id in cancelled and request.sink.type == MessageType.CALL_COMPLETION
     ]
-    return [*requests, *withdrawals]
+    return [
+        *rerun_cleanup.repeat_requests(context.store, caller, row.spec),
+        *requests,
+        *withdrawals,
+    ]
 
 
 def _cancelled_callees(journal: list[Entry]) -> set[InvocationId]:
@@ -337,7 +342,6 @@ def _missing_results(
     cancellation: Cancellation | None,
 ) -> Iterator[RequestResult | Attach]:
     """Yields a request for each result that ``caller`` is still waiting for."""
-    yield from rerun_cleanup.repeat_requests(context.store, caller, spec)
     cleanup_index = _cleanup_index(journal, cancellation)
     for index, entry in enumerate(journal):
         for request in (

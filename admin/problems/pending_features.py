@@ -13,7 +13,13 @@ from perdure.cluster.protocol.membership import NodeMeta
 from perdure.core.errors import MembershipRefused
 from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS, version_of_release
 
-FEATURES: dict[int, tuple[str, ...]] = {14: ("the new features of release 0.14.0",)}
+FEATURES: dict[int, tuple[str, ...]] = {
+    14: (
+        "pauses for old idempotency keys",
+        "the refusal of late answers",
+        "overlap policies for reruns",
+    )
+}
 """The user-facing names of the features that wait for this release's apply version."""
 
 

@@ -100,6 +100,13 @@ def place_call(context: ApplyContext, command: Invoke) -> Invoke | None:
     return replace(command, id=id, coalescing=options)
 
 
+def find_own_id(command: Invoke) -> InvocationId:
+    """Returns the ID that a keyed call has for its tenant, whatever older calls there are."""
+    if command.source.kind in FROM_SERVICES:  # The handler's partition has already changed it.
+        return command.id
+    return tenant_of(command.tenant_variables, command.input).own_id(command.id)
+
+
 def _choose_id(context: ApplyContext, command: Invoke, tenant: Tenant) -> InvocationId | None:
     """Finds the ID for a call's idempotency key, and links the IDs that others expect to it."""
     is_separated = context.store.apply_version >= TENANT_KEYS

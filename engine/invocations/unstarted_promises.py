@@ -7,6 +7,7 @@ along with that invocation, so they never expire if the call never comes.
 from perdure.core.hashing import workflow_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.commands import PurgePromises
+from perdure.engine.invocations import ended_workflows
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.tables.invocations import Completed, split_filed_service
 from perdure.engine.tables.keys import object_group, text_suffix
@@ -32,7 +33,8 @@ def find_purgeable(store: PartitionStore, command: PurgePromises) -> list[str]:
 
 
 def purge_promises(context: ApplyContext, command: PurgePromises) -> None:
-    """Deletes the promises that ``find_purgeable`` returns."""
+    """Deletes the promises that ``find_purgeable`` returns, and frees an expired workflow's key."""
+    ended_workflows.free_key(context.store, command.service, command.key)
     store, group = context.store, context.object(command.service, command.key)
     for suffix in map(text_suffix, find_purgeable(store, command)):
         store.listeners.clear(listeners_group(group, suffix))

@@ -34,6 +34,7 @@ from perdure.node.registry.catalogue import Route
 from perdure.node.registry.coalescing import CoalescingRule
 from perdure.proto.automatic_keys import is_automatic
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
+from perdure.proto.workflow_keys import describe_empty_key
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine, decode_text
 
@@ -232,6 +233,8 @@ def _check_callable(call: Call, route: Route, has_idempotency_key: bool) -> None
         and not route.reusable_kind
     ):
         raise BadRequest("a workflow runs once per key, so it doesn't accept an idempotency-key")
+    if call.key == "" and route.refuses_empty_key:
+        raise BadRequest(describe_empty_key(call.service))
     if call.scope is not None:
         try:
             check_scope(call.scope)

@@ -14,7 +14,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import run_uuid, service_bucket_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
-from perdure.core.schedule_times import LOCAL_TIME_HEADER, PLANNED_HEADER
+from perdure.core.schedule_times import LOCAL_TIME_HEADER, PLANNED_HEADER, SCHEDULE_HEADER
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.schedules import run_sink
 from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind
@@ -24,7 +24,6 @@ from perdure.node.registry.catalogue import Catalogue
 from perdure.node.schedules.fields import call_headers
 from perdure.node.schedules.zones import find_zone
 
-SCHEDULE_HEADER = "x-perdure-schedule"
 PLANNED_IN_KEY = "{planned-at}"
 """A placeholder for the planned time in a key, which gives each run a separate workflow."""
 

@@ -4,6 +4,8 @@ A declaration is a cron expression, an interval, or a JSON object with the sched
 first two forms may be followed by a time zone. The schedule is named ``Service/handler``.
 """
 
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC
 from urllib.parse import quote
 
@@ -16,7 +18,12 @@ from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.model import Registry, Service
 from perdure.node.registry.reusable import reusable_kind
 from perdure.node.schedules.calls import check_workflow
-from perdure.node.schedules.fields import ScheduleFields, check_name, read_definition
+from perdure.node.schedules.fields import (
+    ScheduleFields,
+    check_name,
+    check_new_cron,
+    read_definition,
+)
 from perdure.node.schedules.intervals import read_interval
 from perdure.node.schedules.zones import find_zone, is_meant_as_zone
 
@@ -46,8 +53,10 @@ def declared_schedules(registry: Registry) -> dict[str, Definition]:
     return schedules
 
 
-def check_declarations(discovered: Discovered) -> None:
+def check_declarations(discovered: Discovered, registry: Registry | None = None) -> None:
     """Validates the schedules of services that are being registered.
+
+    Without a ``registry``, it isn't known which cron expressions are new, so none counts as new.
 
     Raises:
         BadRequest: A declaration is invalid. The message identifies the handler.
@@ -61,10 +70,23 @@ def check_declarations(discovered: Discovered) -> None:
                     declared = read_declaration(text, service.name, handler.name)
                     if service.type.is_keyed and declared.call.count("/") == 1:
                         raise BadRequest("a schedule for an object needs a `key`")
+                    if registry is not None:
+                        check_new_cron(
+                            declared, _list_deployed(registry, service.name, handler.name)
+                        )
                     check_workflow(declared, reusable_kind(service, handler) or handler.kind)
             except BadRequest as error:
                 reason = f"the schedule of {name} can't be used: {error.message}"
                 raise BadRequest(reason) from error
+
+
+def _list_deployed(registry: Registry, service: str, handler: str) -> Iterator[Definition]:
+    """Yields a handler's schedules in all deployments, since any of their workers may reconnect."""
+    services = (each.services.get(service) for each in registry.deployments.values())
+    handlers = (each.handlers.get(handler) for each in services if each is not None)
+    for text in {each.metadata.get(METADATA) for each in handlers if each is not None}:
+        with suppress(BadRequest):
+            yield from [read_declaration(text, service, handler)] if text is not None else []
 
 
 def without_declarations(discovered: Discovered) -> Discovered:

@@ -143,7 +143,7 @@ class ScheduleService:
             read_definition(_decode(call, ScheduleFields)), is_from_client=True
         )
         changes.check_callable(definition)
-        changes.check_readable(definition, _find(changes, call.key))
+        changes.check_change(definition, _find(changes, call.key))
         upcoming = next_times(definition.times, changes.clock.now_ms(), 1)
         await changes.propose(call.key, PutSchedule(call.key, definition))
         self._warn_of_naive_time(call, definition.call)

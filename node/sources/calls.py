@@ -29,6 +29,7 @@ from perdure.node.sources.interface import SourceRecord
 from perdure.node.sources.outbox_records import UNREADABLE_HEADERS, read_send
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.proto.outbox import RESERVED_PREFIXES, SendOptions
+from perdure.proto.workflow_keys import describe_empty_key
 
 # Larger records are parked without their value, provided that the source retains a copy.
 SOURCE_PARKED_BYTES_MAX = 1 * MIB
@@ -137,6 +138,8 @@ class RecordCalls:
     ) -> Invoke:
         kind = callee.route.reusable_kind or callee.route.handler.kind
         key = None if kind == HandlerKind.SERVICE else read_key(record.key)
+        if key == "" and callee.route.refuses_empty_key:
+            raise ValueError(describe_empty_key(callee.service))
         target, coalescing = Target(callee.service, callee.handler, key, kind), None
         is_keyed = options.idempotency_key is not None
         if kind == HandlerKind.WORKFLOW_RUN or is_keyed:

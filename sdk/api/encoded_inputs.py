@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from perdure.core.schedule_times import SCHEDULE_HEADER
 from perdure.proto.input_values import HEADER, is_json, make_header
 from perdure.sdk.api.batch_inputs import is_batch
 from perdure.sdk.api.input_templates import find_defaults, find_pointers
@@ -18,8 +19,6 @@ from perdure.sdk.serialization.json_text import join_items, split_items
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
     from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-
-SCHEDULE_HEADER = "x-perdure-schedule"
 
 
 def payloads_of(handler: "Handler[..., Any]", payloads: Payloads) -> Payloads:

@@ -26,6 +26,7 @@ from perdure.sdk.runtime.stops import stop
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.compatibility import encode_names
 from perdure.sdk.serialization.input_advice import explain_input
+from perdure.sdk.serialization.input_digests import digest_input
 from perdure.sdk.serialization.payloads import ENCRYPTED
 from perdure.sdk.serialization.signature import Signature
 from perdure.sdk.source_location import describe_function, find_user_code
@@ -101,6 +102,12 @@ def encode_arguments(
     except UntypedValue as error:
         stop(attempt, UntypedValue(f"{find_user_code()}: {error.args[0]}"))
     return signature._replace(allows_losses=True).encode(args, kwargs)
+
+
+def digest_own_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> bytes:
+    """Returns a digest by which a send can be compared with an invocation's own input."""
+    payload = attempt.journal.input if attempt.payloads.codec is None else decode_input(attempt)
+    return digest_input(handler.signature, payload)
 
 
 def read_input(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> dict[str, Any]:

@@ -46,6 +46,7 @@ class LiveStep(Protocol):
     failure: StepFailure | None
     failed_attempts: int
     retry_at_ms: int  # when the next retry is due
+    key_read_at_ms: int  # when it first read its idempotency key, or 0 if that left no doubt
     is_awaiting_retry: bool
     pause_reason: BaseException | None  # set once the step has to pause the invocation
     history: tuple[int, bytes]  # the run's seed and the handler's history when the step was called
@@ -261,7 +262,7 @@ class KeptResult:
         self.invocation_id, self.started_at_ms = step.invocation_id, step.started_at_ms
         self.outcome, self.failed_attempts = step.outcome, step.failed_attempts
         self.retry_at_ms, self.pause_reason = step.retry_at_ms, step.pause_reason
-        self.clear_token = step.clear_token
+        self.clear_token, self.key_read_at_ms = step.clear_token, step.key_read_at_ms
         self.blocked_limits: list[Limit] = []
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))

@@ -46,6 +46,7 @@ class CurrentStep:
     _is_repeatable = False  # true for a recorded step without ``at_most_once``
     _awaited_invocations = 0
     _key = ""
+    _input_digest = b""  # of its invocation
     _last_progress: bytes | None = None
     _wake: threading.Event | None = None
     _jobs: PoolJobs | None = None  # only tracked in the process that runs the handler

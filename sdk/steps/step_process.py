@@ -241,6 +241,8 @@ async def _converse(
                     signalled.set()
                 elif reply is Reply.CHANGED:
                     attempt.changed_positions = value
+                elif reply is Reply.KEY_READ:
+                    attempt.on_key_read()
                 elif reply is Reply.SETTLED:
                     attempt.on_settled(value)
                     is_settled = True

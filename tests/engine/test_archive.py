@@ -10,7 +10,7 @@ from tests.engine.lifecycle_steps import continuation
 
 from perdure.core.hashing import workflow_invocation_id
 from perdure.core.ids import InvocationId, make_invocation_id, partition_key_of
-from perdure.core.limits import ARCHIVE_CHARGE_BYTES_MIN, MIB
+from perdure.core.limits import ARCHIVE_CHARGE_BYTES_MIN, LATE_ANSWER_MS, MIB
 from perdure.engine import statistics
 from perdure.engine.commands.actions import Accepted, ArchiveFull, OperatorResult, Outcome, Rejected
 from perdure.engine.commands.apply_version import (
@@ -36,7 +36,7 @@ from perdure.engine.commands.commands import (
     decode_command,
 )
 from perdure.engine.commands.effects import Append
-from perdure.engine.commands.erasure_commands import Erase
+from perdure.engine.commands.erasure_commands import Erase, EraseState
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.invocations.replaced_failures import find_replaced
@@ -140,8 +140,8 @@ def workflow_data(harness: EngineHarness) -> tuple[bytes | None, bytes | None]:
 
 
 def check_nothing_remains(harness: EngineHarness) -> None:
-    harness.advance(WEEK_MS)
-    harness.advance(WEEK_MS)
+    for wait_ms in (WEEK_MS, WEEK_MS, LATE_ANSWER_MS):
+        harness.advance(wait_ms)
     left = {TableId(key[0]) for key in harness.partitions[0].tables()}
     assert left <= {TableId.META, TableId.SEQUENCES, TableId.STATISTICS}
     harness.check()
@@ -436,15 +436,33 @@ def test_workflow_key_looks_unused(target) -> None:
     assert propose(harness, query) is OperatorResult.NOT_FOUND
 
 
-@pytest.mark.parametrize("first", [ONCE, REUSED])
-def test_promise_waits_for_the_next_start(first) -> None:
+@pytest.mark.parametrize(("first", "answer"), [(ONCE, None), (REUSED, b"new")])
+def test_next_start_gets_only_an_answer_that_it_could_not_have_used(first, answer) -> None:
     harness = upgraded()
     archive(harness, first)
     in_shared_handler(harness, e.resolve_promise(1, "p", b"new"))
     harness.effects(id := start(harness, ONCE), e.get_promise(1, "p"), e.set_state(b"s", b"new"))
-    assert workflow_data(harness) == (b"new", b"new")
+    assert workflow_data(harness) == (b"new", answer)
     harness.advance(WEEK_MS)
-    assert (harness.status(id), workflow_data(harness)) == ("invoked", (b"new", b"new"))
+    assert (harness.status(id), workflow_data(harness)) == ("invoked", (b"new", answer))
+
+
+def test_answers_expire_with_it_and_later_ones_are_refused() -> None:
+    harness = upgraded()
+    archive(harness, ONCE)
+    in_shared_handler(harness, e.resolve_promise(1, "p", b"new"))
+    harness.advance(WEEK_MS)
+    late = in_shared_handler(harness, e.resolve_promise(1, "p", b"late"))
+    assert ("not running" in harness.last(late), workflow_data(harness)) == (True, (None, None))
+
+
+def test_erasing_a_key_frees_it_after_its_workflow_has_gone() -> None:
+    harness = upgraded()
+    archive(harness, ONCE)
+    harness.advance(WEEK_MS)
+    propose(harness, EraseState(ONCE.service, ONCE.key))
+    in_shared_handler(harness, e.resolve_promise(1, "p", b"early"))
+    assert workflow_data(harness) == (None, b"early")
 
 
 @pytest.mark.parametrize(("first", "second"), [(ONCE, REUSED), (REUSED, ONCE), (REUSED, REUSED)])
@@ -514,11 +532,11 @@ def test_continued_caller_gets_the_result_of_an_archived_rerun() -> None:
 
 
 @pytest.mark.parametrize("is_erased", [False, True])
-def test_purge_keeps_newer_promises_and_erasure_does_not(is_erased) -> None:
+def test_purge_and_erasure_delete_its_newer_answers(is_erased) -> None:
     harness = upgraded()
     id = archive(harness, ONCE, labels=LABELS)
     harness.end(in_shared_handler(harness, e.resolve_promise(1, "p", b"new")), e.output())
     propose(harness, Erase(id, label_prefix(*LABELS[0]), "customer") if is_erased else Purge(id))
-    assert (harness.row(id), workflow_data(harness)[1]) == (None, None if is_erased else b"new")
+    assert (harness.row(id), workflow_data(harness)[1]) == (None, None)
     left = {TableId(key[0]) for key in harness.partitions[0].tables()}
     assert not left & {TableId.ARCHIVED_STATE, TableId.ARCHIVED_PROMISES}

@@ -14,7 +14,7 @@ from perdure.engine.commands.apply_version import TENANT_KEYS, VERSIONS
 from perdure.engine.commands.commands import Cancel, Invoke, Kill, PurgeJournal, RaiseApplyVersion
 from perdure.engine.commands.stored_commands import encode_stored_command
 from perdure.engine.invocations.notifications import input_entry
-from perdure.engine.invocations.tenant_keys import UNKNOWN_TENANT
+from perdure.engine.invocations.tenant_keys import UNKNOWN_TENANT, find_own_id
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import Source, SourceKind
 from perdure.engine.tables.unique import OnConflict
@@ -170,6 +170,16 @@ def test_key_whose_tenant_is_no_longer_known_is_refused(h: Harness) -> None:
     assert h.last(caller).startswith("failure 409")
     h.advance(e.DAY_MS)
     assert h.status(h.use("globex")) == "invoked"
+
+
+def test_refused_send_is_listed_without_replacing_the_older_call(h: Harness) -> None:
+    h.end(h.use("acme"), e.output(b"secret"))
+    h.operate(PurgeJournal, h.plain)
+    h.upgrade()
+    send, store = h.make("globex", source=Source(SourceKind.SUBSCRIPTION)), h.partitions[1].store
+    h.propose(send, h.partitions[1])
+    assert store.results.get(find_own_id(send)) == UNKNOWN_TENANT
+    assert h.row(h.plain).is_success
 
 
 def test_separated_keys_need_no_journal(h: Harness) -> None:

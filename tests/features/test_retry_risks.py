@@ -46,13 +46,14 @@ async def mail() -> None:
     perform("mail")
 
 
-@step(retry=Retry(tries=3, first=13 * 3600, longest=13 * 3600))
+@step(retry=Retry(tries=2, first=13 * 3600, longest=13 * 3600))
 async def insist() -> None:
+    keys.setdefault("insist", set()).add(current_step().idempotency_key)
     raise ConnectionError("the provider is down")
 
 
 async def decline() -> None:
-    raise TerminalError("declined")
+    raise TerminalError(f"{current_step().idempotency_key} was declined")
 
 
 async def plain() -> None:
@@ -186,8 +187,9 @@ def test_key_is_as_old_as_its_step(durable):
 
 
 def test_key_ages_while_its_step_is_retried(durable):
-    fail(durable, order, "insistent", hours=36)
-    assert old_steps(durable) == {"step insist": 1}
+    fail(durable, order, "insistent", hours=24)
+    (reason,) = retry(durable, "old_key")
+    assert reason.startswith("step insist may have taken effect")
 
 
 def test_key_stays_old_after_another_failure(durable):

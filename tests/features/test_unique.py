@@ -182,26 +182,34 @@ def test_ingress_accepts_a_unique_key_as_a_target(durable: Durable) -> None:
         assert refused.value.code == code
 
 
-@pytest.mark.warns("its own invocation's key", following="acme")
 @pytest.mark.parametrize("is_bulk", [True, False])
-@pytest.mark.parametrize("following", ["acme", "other"])
-def test_step_is_warned_if_its_send_joins_its_own_invocation(durable, caplog, is_bulk, following):
+@pytest.mark.parametrize(
+    ("following", "delay", "statuses"),
+    [
+        (("acme", 1), 0, ["succeeded"]),
+        (("acme", 1), 60, ["paused"]),
+        (("acme", 2), 0, ["paused"]),
+        (("other", 2), 0, ["succeeded"] * 2),
+    ],
+)
+def test_step_stops_if_its_own_invocation_swallows_a_send(
+    durable, is_bulk, following, delay, statuses
+):
     archive, client = Service("UniqueArchive"), durable.client
 
     @step
     def enqueue() -> None:
         if is_bulk:
-            client.send_many(reindex, [following, following])
+            client.using(delay=delay).send_many(reindex, iter([following, following]))
         else:
-            client.send(reindex, following)
+            client.using(delay=delay).send(reindex, *following)
 
     @archive.handler(unique="{input:/account}")
-    async def reindex(account: str) -> None:
+    async def reindex(account: str, page: int) -> None:
         if account == "acme":
             await enqueue()
 
     durable.serve(archive)
-    client.call(reindex, "acme")
-    has_joined = following == "acme"
-    assert (len(list(client.list())) == 1) == has_joined
-    assert ("step enqueue sent a call with its own invocation's key" in caplog.text) == has_joined
+    client.send(reindex, page=1, account="acme")
+    durable.advance(minutes=2)
+    assert [each.status for each in client.list()] == statuses

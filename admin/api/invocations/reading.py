@@ -44,6 +44,7 @@ from perdure.engine.invocations.cancellation import is_cancelling
 from perdure.engine.invocations.journal_view import journal_of
 from perdure.engine.invocations.key_holders import find_predecessor
 from perdure.engine.invocations.rerun_cleanup import awaited_cleanups
+from perdure.engine.invocations.schedule_turns import find_turn
 from perdure.engine.tables.invocations import (
     Completed,
     Inboxed,
@@ -307,7 +308,9 @@ def _waiting_of(
             )
             for each in awaited_cleanups(store, id, row.spec, AWAITED_MAX)
         )
-        return Waiting(tuple(calls), row.spec.prefix.cleanups, is_all=True)
+        turn = find_turn(store, id, row.spec)
+        count = row.spec.prefix.cleanups - (turn is not None)
+        return Waiting(tuple(calls), count, is_all=True, schedule=turn.schedule if turn else "")
     journal = journal_of(store, id, row, row.progress.journal_length)
     if isinstance(row, Suspended):
         waiting = waiting_for(journal, row.awaiting, entries_max)

@@ -34,6 +34,7 @@ ReasonCode = Literal[
     "promise",
     "signal",
     "several",
+    "schedule",
     "by_operator",
     "gave_up",
     "succeeded",

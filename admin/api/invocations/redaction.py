@@ -33,6 +33,7 @@ _WITHOUT_NAMES: dict[ReasonCode, str] = {
     "awakeable": "waiting for an awakeable",
     "promise": "waiting for a promise",
     "signal": "waiting for a signal",
+    "schedule": "waiting for the other runs of its schedule",
     "several": "waiting for several steps",
     "gave_up": "paused after its last attempt failed",
     "failed": "failed",

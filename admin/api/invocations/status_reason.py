@@ -264,7 +264,11 @@ def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
 
 
 def _suspended(row: Suspended, waiting: Waiting) -> Reason:
-    reason = waits(waiting, format_time(row.progress.modified_at_ms))
+    since = format_time(row.progress.modified_at_ms)
+    if waiting.schedule and not waiting.count:
+        text = f"waiting for the other runs of schedule {waiting.schedule!r} to end"
+        return Reason(code="schedule", short="waiting for its turn", sentence=text, since=since)
+    reason = waits(waiting, since)
     if row.spec.prefix is not None and row.spec.prefix.cleanups:
         reason.waits_to_rerun = True
         reason.short = "waiting for earlier calls to clean up"

@@ -35,6 +35,7 @@ SkipCode = Literal[
     "callee_skipped",
     "state_changed",
     "not_retained",
+    "in_doubt",
 ]
 WarningCode = Literal[
     "handled",
@@ -80,6 +81,9 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
     "compensation could undo the new work, so rerun it only if it is still needed",
     "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",
+    "in_doubt": "a step that failed in its saga may have taken effect, and may have no "
+    "compensation. It would run again with a new idempotency key, so check with its provider and "
+    "undo any effect first",
     "went_on": "it did more work after the failure, which may have undone its earlier steps: check "
     f"that work, then {_RERUN}",
     "callee_skipped": f"one of its calls can't continue: check that call, then {_RERUN}",
@@ -119,6 +123,7 @@ INCLUDED_BY: dict[SkipCode, Includable] = {
     "superseded": "superseded",
     "cancelled": "cancelled",
     "unverified": "unverified",
+    "in_doubt": "unverified",
     "saga_succeeded": "saga_succeeded",
     "caller_skipped": "handled",
 }
@@ -127,6 +132,7 @@ NEEDS_REVIEW = frozenset[SkipCode | WarningCode](
         "unselected_caller",
         "at_most_once",
         "unverified",
+        "in_doubt",
         "saga_succeeded",
         "compensating",
         "compensation_failed",
@@ -178,6 +184,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     may_hide_step: bool = False
     has_succeeded_saga: bool = False
     may_hide_saga: bool = False
+    # A saga's block would run again, although one of its failed steps may have taken effect.
+    has_step_in_doubt: bool = False
     cleanup: Literal["done", "due", "running", "stuck"] = "done"
 
 
@@ -211,6 +219,7 @@ def decide(facts: Facts, include: Collection[Includable] = ()) -> Decision:
         (facts.has_succeeded_saga, "saga_succeeded"),
         (facts.may_hide_step or facts.may_hide_saga or facts.has_expired_calls, "unverified"),
         (facts.has_stranded_child, "unverified"),
+        (facts.has_step_in_doubt, "in_doubt"),
         (facts.is_caller_skipped, "caller_skipped"),
     )
     for applies, code in rules:

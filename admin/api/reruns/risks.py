@@ -5,19 +5,22 @@ remembers keys, and whether a deadline was just a time limit.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from math import inf
 
+from perdure.admin.api.http.context import Context
 from perdure.admin.api.reruns.retry_messages import Risk
-from perdure.core.ids import InvocationId
-from perdure.engine.tables.invocations import Spec, continued_at_ms
-from perdure.engine.tables.keys import index_suffix
+from perdure.admin.api.reruns.safety.used_keys import read_key_marks
+from perdure.core.ids import InvocationId, partition_key_of
+from perdure.core.limits import KEY_LIFETIME_MS
+from perdure.engine.commands.apply_version import KEY_MARKS
+from perdure.engine.tables.invocations import Completed, Spec, continued_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.engine.tables.timers import KEY_MARKS_SINCE
 from perdure.proto import service_pb2 as pb
 
 OLD_KEY = "old_key"
 DROPS_DEADLINE = "drops_deadline"
-# Many providers forget a key after a day, and a retry follows its preview by some time.
-_KEY_AGE_MS_MAX = 23 * 3_600_000
 # A step's name can be built from its input, so these keep a report readable.
 STEP_NAMES_MAX = 20
 _NAME_CHARACTERS_MAX = 100
@@ -29,6 +32,10 @@ _OLD_KEY_REASON = (
     "{} runs again with an idempotency key that its provider may have forgotten, as many do after "
     "a day. If an earlier attempt took effect, it happens twice: check with the provider"
 )
+_PAUSES_REASON = (
+    "{} may have taken effect, and its provider may have forgotten the idempotency key. The "
+    "invocation pauses there: check with the provider, then resume it with --accept-old-keys"
+)
 _REPLACED_REASON = (
     "this call to {} took the key of an earlier failure, and doesn't know which steps that run "
     "completed. They run again, with new idempotency keys: check that this is safe"
@@ -36,16 +43,27 @@ _REPLACED_REASON = (
 
 
 def find_old_keys(
-    store: PartitionStore, id: InvocationId, spec: Spec, steps: Iterable[int], now_ms: int
+    context: Context, id: InvocationId, row: Completed, steps: Collection[int]
 ) -> tuple[Risk, ...]:
-    """Warns of the steps at these journal entries whose keys a provider may have forgotten."""
-    names: list[str] = []
+    """Warns of the steps at these journal entries whose keys a provider may have forgotten.
+
+    A step whose outcome is in doubt would pause. One that has failed deliberately after it read its
+    key is judged by its age, as is any step that couldn't have recorded a read.
+    """
+    store, now_ms = context.gateway.store(partition_key_of(id)), context.clock.now_ms()
+    journal = [entry for _, entry in store.journal.scan(id)] if steps else []
+    marks, marked_since_ms = read_key_marks(journal), _find_marked_since_ms(context, store, row)
+    risks: list[Risk] = []
     for index in steps:
-        entry = store.journal.get(id, index_suffix(index))
-        assert entry is not None, "the steps were just read from this journal"
-        if now_ms - _first_used_at_ms(spec, index, entry.appended_at_ms) > _KEY_AGE_MS_MAX:
-            names.append(pb.RunCommandMessage.FromString(entry.payload).name)
-    return merge_risks(Risk(OLD_KEY, _OLD_KEY_REASON.format(_describe(name))) for name in names)
+        step = pb.RunCommandMessage.FromString(journal[index].payload)
+        mark = marks.get(step.result_completion_id)
+        used_at_ms = _first_used_at_ms(row.spec, index, journal[index].appended_at_ms)
+        if mark is not None and mark.key_read_at_ms:
+            if 0 < mark.key_expires_at_ms < now_ms:
+                risks.append(Risk(OLD_KEY, _PAUSES_REASON.format(_describe(step.name))))
+        elif (mark or used_at_ms < marked_since_ms) and now_ms - used_at_ms > KEY_LIFETIME_MS:
+            risks.append(Risk(OLD_KEY, _OLD_KEY_REASON.format(_describe(step.name))))
+    return merge_risks(risks)
 
 
 def find_own_risks(spec: Spec) -> Iterator[Risk]:
@@ -80,6 +98,17 @@ def explain_unchecked(*, from_failure: bool) -> str:
         f"the preview ran out of time, so older failures are unchecked, and may have {risk}. To "
         f"check them all, use `{command}`, or select fewer"
     )
+
+
+def _find_marked_since_ms(context: Context, store: PartitionStore, row: Completed) -> float:
+    """Returns the time from which a run's steps have recorded that they read their keys."""
+    pin, target = row.progress.pin, row.spec.target
+    route = pin and context.registry.catalogue.pinned(
+        pin.deployment_id, target.service, target.handler
+    )
+    if not (route and route.is_perdure_sdk) or route.hides_key_reads:
+        return inf
+    return store.sequences.get(KEY_MARKS_SINCE) or (0 if store.apply_version >= KEY_MARKS else inf)
 
 
 def _first_used_at_ms(spec: Spec, index: int, appended_at_ms: int) -> int:

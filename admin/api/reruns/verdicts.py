@@ -255,7 +255,7 @@ async def _survey_repeated(
         return Survey()
     calls = calls_in([entry for _, entry in store.journal.scan(target)])
     kept = {format_invocation_id(each.callee) for each in calls if each.index < point.cut}
-    return await survey(context, id, kept, checks_own_steps=False)
+    return await survey(context, id, kept, cut=point.cut)
 
 
 async def _add_expired_calls(
@@ -297,6 +297,7 @@ def _judge(
     may_hide_success = evidence.may_hide_newer_calls(context, target, row)
     facts = replace(
         _add_survey(facts, context, found, options),
+        has_step_in_doubt=found.has_step_in_doubt and options.from_failure,
         has_newer_calls=may_hide_success or has_newer_success(store, target, row.spec),
         is_caller_skipped=facts.is_caller_skipped or id in options.orphan_ids,
     )

@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from perdure.core.escaping import escape
+from perdure.core.schedule_times import SCHEDULE_HEADER
 from perdure.proto.check import (
     Finding,
     Item,
@@ -25,7 +26,6 @@ from perdure.proto.check import (
     Survey,
 )
 from perdure.proto.frames import MessageType, encode_frame
-from perdure.sdk.api.encoded_inputs import SCHEDULE_HEADER
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.field_numbers import (

@@ -69,12 +69,17 @@ class Delivery:
     """
 
     def __init__(
-        self, backend: ClientBackend, message: Message, arguments: tuple[Any, Any] = ((), {})
+        self,
+        backend: ClientBackend,
+        message: Message,
+        arguments: tuple[Any, Any] = ((), {}),
+        sender: str = "",
     ) -> None:
         """Prepares ``message`` for delivery. Nothing is sent until ``submit`` is called.
 
         ``arguments`` is the call's unencoded ``(args, kwargs)``. It is used only during tests, to
-        fill in the message's entry in ``client.sent``.
+        fill in the message's entry in ``client.sent``. ``sender`` is an invocation that the message
+        must not join, because it would then be lost.
         """
         self.message = msgspec.structs.replace(message, backend=backend.alias)
         self.id = message.id
@@ -85,7 +90,7 @@ class Delivery:
         self._has_outbox = backend.has_outbox and is_remote(backend)
         self._row = ""
         if self._has_outbox:
-            self._row = message_outbox.encode(message_outbox.with_sender(self.message))
+            self._row = message_outbox.encode(message_outbox.with_sender(self.message, sender))
 
     def submit(self) -> None:
         """Arranges for the message to be delivered when the caller's transactions commit.

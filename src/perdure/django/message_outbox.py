@@ -16,8 +16,8 @@ from perdure.django.servers import connect, find_backend
 from perdure.sdk.api.context import invocation
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
+from perdure.sdk.client import own_key
 from perdure.sdk.client.async_client import Client
-from perdure.sdk.client.responses import warn_of_own_key
 from perdure.sdk.client.signals import has_own_key
 from perdure.sdk.client.sync_client import InlineRunner
 from perdure.sdk.errors import AccessRefused, Failure, TerminalError
@@ -25,7 +25,6 @@ from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.serialization.json_text import to_builtin
-from perdure.sdk.steps.current_step import running_step
 
 _OVERDUE_MINUTES = 5  # the server reads the table every second
 # A new field in `Message` would change the recorded fingerprints of `contact_server`.
@@ -91,11 +90,11 @@ def contact_server(message: Message) -> None:
         raise TerminalError(f"the server rejected {message}: it has completed", code=409)
 
 
-def with_sender(message: Message) -> Message:
-    """Adds the running step's invocation to a send that might join it."""
-    if message.id is not None or (sender := running_step.get()) is None:
+def with_sender(message: Message, sender: str) -> Message:
+    """Adds the ID of the invocation that a send must not join, if there is one."""
+    if not sender:
         return message
-    return replace(message, headers={**message.headers, _SENDER_HEADER: sender.invocation_id})
+    return replace(message, headers={**message.headers, _SENDER_HEADER: sender})
 
 
 def encode(message: Message) -> str:
@@ -152,8 +151,10 @@ async def _post(message: Message, client: Client) -> None:
     headers = dict(message.headers)
     sender = headers.pop(_SENDER_HEADER, "")
     if await post(replace(message, headers=headers), client) == sender:
-        service, *_, name = message.target.split("/")  # warn once, not for each object
-        warn_of_own_key(f"a step of {service}/{name}")
+        raise TerminalError(
+            f"it has joined {sender}, whose step sent it, so it starts nothing. {own_key.ADVICE}",
+            code=409,
+        )
 
 
 def _needs_ingress(message: Message) -> bool:

@@ -252,7 +252,11 @@ def test_unread_rows_are_reported_once(caplog):
 
 @pytest.mark.usefixtures("outbox")
 @pytest.mark.parametrize("following", ["acme", "other"])
-def test_send_that_joins_its_sender_logs_a_warning(caplog, following):
+def test_send_that_would_join_its_sender_is_a_failed_invocation(following):
+    def count_failures():
+        failed = client.list(service=DjangoMessage, status="failed")
+        return sum("whose step sent it" in each.error for each in failed)
+
+    before = count_failures()
     client.using(scope="tenant").call(reindex, "acme", following)
-    warning = "a step of ClientTenants/reindex sent a call with its own invocation's key"
-    assert (warning in caplog.text) == (following == "acme")
+    assert count_failures() - before == (following == "acme")

@@ -24,8 +24,10 @@ from perdure.admin.api.reruns.safety.compensations import (
     read_saga,
     was_cut_short,
 )
+from perdure.admin.api.reruns.safety.failure_points import find_covered_span
 from perdure.admin.api.reruns.safety.repeated_calls import has_been_stopped
 from perdure.admin.api.reruns.safety.started_steps import has_started_step
+from perdure.admin.api.reruns.safety.used_keys import find_steps_in_doubt
 from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of, partition_of
 from perdure.engine.invocations.children import calls_in
@@ -60,6 +62,7 @@ class CallTrace(msgspec.Struct, frozen=True, omit_defaults=True):
     handler: str = ""
     failure: Literal["none", "unstarted", "failed"] = "none"
     has_idempotency_key: bool = False
+    is_compensated: bool = False
 
 
 class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -70,6 +73,8 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     - `has_succeeded_saga` is true if it has reported a saga whose work still stands.
     - `has_inherited_flag` is true if it left a saga incomplete before it continued as new.
     - `was_cut_short` is true if it has done work, but hasn't reported on its sagas.
+    - `step_in_doubt` is the entry of its last step whose outcome is unknown, if that step has read
+      its idempotency key and no saga has certainly compensated for it. Otherwise, it is 0.
     - `is_withdrawn` is true if its callers have cancelled it.
     - `calls` maps the ID of each callee to the purpose of the call, and `traces` to its details.
     - `origin_id` is the first invocation in its chain of reruns, and `rerun_id` is the next one.
@@ -91,6 +96,7 @@ class InvocationWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     was_cut_short: bool = False
     traces: dict[str, CallTrace] = {}
     has_inherited_flag: bool = False
+    step_in_doubt: int = 0
 
 
 class Survey(msgspec.Struct):
@@ -110,6 +116,8 @@ class Survey(msgspec.Struct):
     lost_callers: set[str] = set()
     # The IDs of the ordinary calls that are still running.
     unfinished: set[str] = set()
+    # A step may have an effect that still stands, and would run again with a new idempotency key.
+    has_step_in_doubt: bool = False
 
     @property
     def cleanup(self) -> Literal["done", "due", "running", "stuck"]:
@@ -129,6 +137,8 @@ class _Visit(NamedTuple):
     trace: CallTrace = CallTrace()
     # False for compensations, for the reruns of calls with a key, and for their descendants.
     repeats_sagas: bool = True
+    # A saga further up has compensated for the whole call.
+    is_compensated: bool = False
 
 
 @ROUTES.add("GET", _PATH, permission=Permission.LOOK, routing=by_invocation, errors=(400, 503))
@@ -139,13 +149,14 @@ async def get_invocation_work(context: Context, request: Request) -> InvocationW
 
 
 async def survey(
-    context: Context, target: str, kept_ids: Container[str] = (), *, checks_own_steps: bool = True
+    context: Context, target: str, kept_ids: Container[str] = (), *, cut: int = 0
 ) -> Survey:
     """Examines ``target`` and the descendants that retrying it would repeat.
 
     Calls with an idempotency key count as repeated, because the key may be random. The callees in
     ``kept_ids`` don't, because a rerun from a step retains their calls. Such a rerun can also pass
-    ``checks_own_steps=False``, if it checks the target's remaining at-most-once steps itself.
+    the number of retained entries as ``cut``, if it checks the target's remaining at-most-once
+    steps itself.
 
     Raises:
         PerdureError: A descendant's partition can't be read.
@@ -155,8 +166,9 @@ async def survey(
         del pending[-_CONCURRENT_READS_MAX:]
         results = await asyncio.gather(*(read_work(context, visit.id) for visit in batch))
         for visit, work in zip(batch, results, strict=True):
-            if visit.id == target and not checks_own_steps:
-                work = msgspec.structs.replace(work, has_started_step=False)
+            if visit.id == target and cut:
+                step = work.step_in_doubt if work.step_in_doubt >= cut else 0
+                work = msgspec.structs.replace(work, has_started_step=False, step_in_doubt=step)
             unseen = [each for each in _add(found, visit, work, target) if each not in seen]
             seen.update(unseen)
             pending += (each for each in unseen if each.id not in kept_ids)
@@ -183,15 +195,21 @@ def _add(found: Survey, visit: _Visit, work: InvocationWork, target: str) -> lis
     is_covered = work.is_cleanup or work.saga != "done"
     if repeats_sagas := visit.repeats_sagas and role in ("call", "resumed_saga"):
         _add_sagas(found, visit.trace, work, is_target=is_target)
+    is_compensated = visit.is_compensated or visit.trace.is_compensated
+    # A rerun has taken over the steps of its original, and has either settled them or not.
+    if repeats_sagas and not (is_compensated or work.rerun_id):
+        found.has_step_in_doubt |= work.step_in_doubt > 0
+    below = _Visit("", "call", is_target, is_covered, CallTrace(), repeats_sagas, is_compensated)
     visits = [
-        _Visit(id, purpose, is_target, is_covered, work.traces.get(id, CallTrace()), repeats_sagas)
+        below._replace(id=id, role=purpose, trace=work.traces.get(id, CallTrace()))
         for id, purpose in work.calls.items()
     ]
     if work.rerun_id:
         role = "resumed_saga" if role == "call" and work.saga == "resumed" else role
         # A call with a key is retried before its caller, so that the caller attaches to the rerun.
         repeats_sagas &= not visit.trace.has_idempotency_key
-        visits.append(_Visit(work.rerun_id, role, trace=visit.trace, repeats_sagas=repeats_sagas))
+        rerun = _Visit(work.rerun_id, role, trace=visit.trace, is_compensated=is_compensated)
+        visits.append(rerun._replace(repeats_sagas=repeats_sagas))
     return visits
 
 
@@ -261,7 +279,7 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         calls[format_invocation_id(call.callee)] = role
     has_continued = row.spec.run is not None and row.spec.run.continued_lsn > 0
     has_lost_runs = has_continued or store.calls.get(id, REPEATED) is not None
-    prefix = row.spec.prefix
+    prefix, covered = row.spec.prefix, find_covered_span(journal)
     work = InvocationWork(
         state=_state_of(store, id, row),
         has_started_step=has_started_step(journal),
@@ -276,7 +294,10 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
         handler=row.spec.target.handler_name(),
         has_succeeded_saga=has_succeeded_saga(store, id, row),
         was_cut_short=was_cut_short(journal),
-        traces=_read_traces(journal),
+        traces=_read_traces(journal, covered),
+        step_in_doubt=max(
+            (at for at in find_steps_in_doubt(journal) if at not in covered), default=0
+        ),
         has_inherited_flag=has_continued and prefix is not None and prefix.saga_flag is not None,
     )
     if row.spec.target.kind != HandlerKind.WORKFLOW_RUN:
@@ -285,13 +306,13 @@ def _read_local(store: PartitionStore, id: InvocationId) -> InvocationWork:
     return msgspec.structs.replace(work, kind=kind)
 
 
-def _read_traces(journal: list[Entry]) -> dict[str, CallTrace]:
+def _read_traces(journal: list[Entry], covered: range) -> dict[str, CallTrace]:
     traces = {}
     for call in calls_in(journal):
         entry = journal[call.index]
         message: Any = decode_entry(entry.type, entry.payload)
         handler = f"{message.service_name}/{message.handler_name}"
-        trace = CallTrace(handler, has_idempotency_key=call.has_idempotency_key)
+        trace = CallTrace(handler, "none", call.has_idempotency_key, call.index in covered)
         if call.result is not None and call.result.HasField("failure"):
             has_started = (call.result.failure.code, call.result.failure.message) not in _UNSTARTED
             trace = msgspec.structs.replace(trace, failure="failed" if has_started else "unstarted")

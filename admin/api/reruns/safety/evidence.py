@@ -10,7 +10,8 @@ retention or has failed again.
 
 from perdure.admin.api.http.context import Context
 from perdure.core.ids import InvocationId, partition_key_of
-from perdure.engine.invocations.workflow_uses import key_id_of, resolve_key
+from perdure.engine.invocations import refused_sends
+from perdure.engine.invocations.workflow_uses import NOT_RUNNING, key_id_of, resolve_key
 from perdure.engine.tables.calls import HandlerCall
 from perdure.engine.tables.invocations import (
     Completed,
@@ -22,6 +23,8 @@ from perdure.engine.tables.invocations import (
     unless_archived,
 )
 from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto import service_pb2 as pb
+from perdure.proto.frames import MessageType
 
 
 def may_have_expired(
@@ -136,6 +139,8 @@ def has_outlived_workflow(context: Context, id: InvocationId, row: Invocation) -
     spec, store = row.spec, context.gateway.store(partition_key_of(id))
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED or not isinstance(row, Completed):
         return False
+    if _came_too_late(store, id, row):
+        return True
     latest = resolve_key(store, key_id_of(spec.target, spec.flow))
     if latest is None or (workflow := store.invocations.get(latest)) is None:
         return may_have_expired(context, id, row, spec.target.service)
@@ -160,3 +165,14 @@ def _read_original(context: Context, id: InvocationId, rerun: Invocation) -> Inv
     """Returns a rerun's first run, unless that is gone or a newcomer has taken its ID."""
     row = context.gateway.store(partition_key_of(id)).invocations.get(origin_of(id, rerun.spec))
     return row if row is not None and row.spec.accepted_lsn < rerun.spec.accepted_lsn else None
+
+
+def _came_too_late(store: PartitionStore, id: InvocationId, row: Completed) -> bool:
+    """Returns whether a call has failed because its workflow wasn't there to receive it."""
+    if store.workflow_uses.get(id) is not None:  # A rerun would stay bound to the same workflow.
+        return refused_sends.is_record(store, id, row)
+    return any(
+        pb.NotificationMessage.FromString(entry.payload).failure.message == NOT_RUNNING.message
+        for _, entry in store.journal.scan(id)
+        if entry.type == MessageType.COMPLETE_PROMISE_COMPLETION
+    )

@@ -77,19 +77,23 @@ export const JOB_ACTIONS = {
 
 /**
  * The safety checks that an operator can override, by verb.
- * @type {Record<string, Partial<Action> & { option: string }>}
+ * @type {Record<string, (Partial<Action> & { option: string })[]>}
  */
 const OVERRIDES = {
-  "restart-as-new": {
+  "restart-as-new": [{
     ...{ option: "--force", query: { force: "true" }, title: "Rerun anyway", button: "Force rerun" },
     heading: "Rerun despite this refusal?",
     question: "A forced rerun can repeat work that still stands, or rely on work that has been undone.",
-  },
-  resume: {
+  }],
+  resume: [{
     ...{ option: "--accept-arguments", query: { accept_arguments: "true" }, title: "Accept arguments", done: "Resumed", button: "Accept and resume" },
     heading: "Resume with the recorded results?",
     question: "Each step and call keeps its recorded result, although its arguments have changed. Continue only if those results are still valid.",
-  },
+  }, {
+    ...{ option: "--accept-old-keys", query: { accept_old_keys: "true" }, title: "Accept old keys", done: "Resumed", button: "Repeat the step" },
+    heading: "Repeat a step that may have taken effect?",
+    question: "Its provider may have forgotten the idempotency key, so the effect could happen twice. Continue only if you have checked with the provider.",
+  }],
 };
 
 /**
@@ -99,8 +103,8 @@ const OVERRIDES = {
  * @returns {Action | null}
  */
 export function overrideFor(refused, reason) {
-  const override = OVERRIDES[refused.verb];
-  if (!override || !reason.includes(` ${override.option}`)) return null;
+  const override = OVERRIDES[refused.verb]?.find((each) => reason.includes(` ${each.option}`));
+  if (!override) return null;
   return { ...refused, ...override, query: { ...refused.query, ...override.query }, isMain: false, isDanger: true, reason };
 }
 

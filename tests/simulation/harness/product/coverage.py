@@ -110,6 +110,7 @@ def generated() -> set[str]:
                 if getattr(step.options, name) != default
             ),
             *program.step_options(s.Exhaust(1)),
+            "key_lifetime",  # the money family
         ],
         call=call_options,
         app=["codec"],

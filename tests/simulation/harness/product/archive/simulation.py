@@ -156,7 +156,7 @@ class _Player:
     async def _check_expiry(self) -> None:
         await self._let_time_pass(s.Visit(_EXPIRY_TICKS))
         await self._check_statistics("30d", step_hours=24)
-        for _ in range(3):  # a failed caller is remembered for two periods
+        for _ in range(6):  # an expired workflow's key refuses answers for 30 days
             tables = sorted(set(tables_containing(self._backend.stores())) - PERMANENT_TABLES)
             if not tables:
                 break

@@ -23,12 +23,13 @@ _Verdicts = Iterator[tuple[str, object, object]]  # an invariant, what was found
 LISTED = "failures-are-kept"
 HIDDEN = "archived-failures-are-hidden"
 FRESH = "archived-keys-start-afresh"
-PROMISES = "promises-await-the-next-run"
+PROMISES = "answers-reach-their-own-run"
 CONTINUES = "archived-failures-continue"
 ONCE = "late-retries-repeat-nothing"
 DELETED = "deletion-reaches-the-archive"
 
 _DEADLINE_S = 2
+_LATE_ANSWER_HOURS = 30 * 24
 _FAULT_S = 20  # a fault ends by itself within this time
 _CALLERS = ("chain", "fallback", "parent", "delegate")  # the shapes that await a call
 
@@ -50,6 +51,7 @@ class Tenant:
         self._archived_approval: int | None = None  # set while the key's workflow has expired
         self._approved_hour = -inf  # when a handler resolved the promise, unless it is purged
         self._late_approvals: set[int] = set()  # Starting over resets them, as they follow the run.
+        self._refuses_until_hour: float | None = None  # set once the key's workflow is gone
         self._relayed: set[int] = set()  # the orders that a handler has passed on
         self._verdicts: Callable[[], _Verdicts] = lambda: iter(())
 
@@ -70,6 +72,8 @@ class Tenant:
         """Checks what has become of the story's invocations since the last visit."""
         if self._holder_id and not self._holder("retained") and self._archived_approval is None:
             self._archived_approval, self._approval = self._approval, 0
+        if self._holder("gone") and self._refuses_until_hour is None:
+            self._approval, self._refuses_until_hour = 0, self._world.hour + _LATE_ANSWER_HOURS
         for run in self._world.latest_runs(self.name):
             stage = self._world.stage_of(run)
             self._check(LISTED, run.id in listed, stage != "gone", run)
@@ -138,6 +142,7 @@ class Tenant:
             "hanging" if is_late else "up" if call.ending == "succeeds" else "down"
         )
         is_new = self._shape == "reusable" or not self._holder("retained")
+        replaces_archived = self._holder("archived") is not None
         target, key = services.address(self._shape, job)
         if call.is_from_handler:
             self._relayed.add(job.order)
@@ -158,7 +163,9 @@ class Tenant:
             ids = [run.id for run in runs if run.handler == ROOTS[self._shape]]
             yield FRESH, len(ids), int(is_new)
             if ids:
+                self._approval *= not replaces_archived  # That answer was for the earlier run.
                 self._holder_id, self._archived_approval = ids[0], None
+                self._refuses_until_hour = None
             if ids and self._workflow is not None:
                 yield FRESH, world.sightings[job.order, "start"], [0, 0, self._approval]
 
@@ -168,6 +175,9 @@ class Tenant:
         client = self._using(idempotency_key=f"approval-{number}")
         approve = self._workflow(self.name).approve
         is_first = await _insist(lambda: client.call(approve, self.name, number))
+        if self._world.hour < (self._refuses_until_hour or 0):
+            self._check(PROMISES, is_first, False)
+            return
         self._check(PROMISES, is_first, not self._approval)
         if not self._approval:
             self._approval, self._approved_hour = number, self._world.hour
@@ -244,11 +254,12 @@ class Tenant:
     async def _delete(self, action: s.Purge | s.Erase) -> None:
         by_key = isinstance(action, s.Erase) and action.by_key
         had_archive = self._runs("archived")
-        # Unlike a purge, an erasure takes the key's promise along with its workflow or resolver.
-        is_erasable = self._holder("archived") or (
-            self._world.hour - self._approved_hour < RETENTION_HOURS
-        )
-        drops_promise = self._holder("retained") or (isinstance(action, s.Erase) and is_erasable)
+        # Unlike a purge, an erasure takes the key's promise along with its resolver.
+        is_erasable = self._world.hour - self._approved_hour < RETENTION_HOURS
+        has_holder = self._holder("retained", "archived") is not None
+        drops_promise = has_holder or (isinstance(action, s.Erase) and is_erasable)
+        if by_key or has_holder:
+            self._refuses_until_hour = None
         if isinstance(action, s.Purge):
             await self._run_job(self._client.list(labels=self._labels).purge)
         else:

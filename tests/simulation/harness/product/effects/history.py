@@ -16,6 +16,9 @@ N = TypeVar("N", bound=t.Node)
 SLACK_S = 0.5
 """How long a message may take to reach another partition or a worker, without faults."""
 
+DISPATCH_S = 0.02
+"""How long an invocation may take to reach a worker, without faults."""
+
 RERUNS = ("rerun", "interrupt")
 CANCELLED = "CancelledError"
 
@@ -114,6 +117,9 @@ class History:
         times = [listing[id].completed + 0.001 for listing in listings if id in listing]
         stops = (each for each in self.requests("kill", *RERUNS) if each.invocation == id)
         times += (each.answered for each in stops if each.sent > run.began)
+        # A worker may begin a run that was dispatched just before it was killed.
+        kills = (each for each in self.requests("kill") if each.invocation == id)
+        times += (run.began + 0.001 for each in kills if 0 <= run.began - each.sent < DISPATCH_S)
         times += [successor.began] if successor else []
         return min((each for each in times if each > run.began), default=run.began)
 
