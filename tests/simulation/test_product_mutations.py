@@ -13,6 +13,8 @@ from tests.simulation.harness.product.families import simulate
 from tests.simulation.harness.product.invariants import INVARIANTS
 from tests.simulation.harness.product.late.invariants import INVARIANTS as LATE_INVARIANTS
 from tests.simulation.harness.product.late.mutations import MUTATIONS as LATE_MUTATIONS
+from tests.simulation.harness.product.money.mutations import MUTATIONS as MONEY_MUTATIONS
+from tests.simulation.harness.product.money.simulation import INVARIANT_NAMES as MONEY_INVARIANTS
 from tests.simulation.harness.product.mutations import MUTATIONS, Mutation
 from tests.simulation.harness.product.tenants.mutations import MUTATIONS as TENANT_MUTATIONS
 from tests.simulation.harness.product.tenants.simulation import INVARIANT_NAMES as TENANT_INVARIANTS
@@ -22,6 +24,7 @@ def test_every_invariant_has_a_mutation() -> None:
     assert {mutation.invariant for mutation in MUTATIONS} == INVARIANTS.keys()
     assert {mutation.invariant for mutation in TREE_MUTATIONS} == TREE_INVARIANTS.keys()
     assert {mutation.invariant for mutation in EDIT_MUTATIONS} == set(EDIT_INVARIANTS)
+    assert {mutation.invariant for mutation in MONEY_MUTATIONS} == set(MONEY_INVARIANTS)
     assert {mutation.invariant for mutation in ARCHIVE_MUTATIONS} == set(ARCHIVE_INVARIANTS)
     assert {mutation.invariant for mutation in LATE_MUTATIONS} == LATE_INVARIANTS.keys()
     assert {mutation.invariant for mutation in TENANT_MUTATIONS} == set(TENANT_INVARIANTS)
@@ -37,6 +40,7 @@ def test_every_invariant_has_a_mutation() -> None:
         *ARCHIVE_MUTATIONS,
         *LATE_MUTATIONS,
         *TENANT_MUTATIONS,
+        *MONEY_MUTATIONS,
     ],
     ids=lambda mutation: mutation.rule,
 )

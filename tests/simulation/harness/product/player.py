@@ -17,13 +17,13 @@ from tests.simulation.harness.product.program import RETENTION_S, SECRET, SHARED
 from tests.simulation.harness.product.stored_rows import tables_containing
 
 from perdure import Rewind, TerminalError, Unreachable
+from perdure.core.limits import LATE_ANSWER_MS
 
 _POLL_S = 6
 _PATIENCE_S = 70  # without any progress; longer than all sleeps, delays and backoffs
 _REPAIR_S_MAX = RETENTION_S - 60  # records must not expire before the final inspection
 _RETRIES_MAX = 2  # some failures are permanent, such as a child that always misses its deadline
 _EXPIRY_PERIODS_MAX = 3  # some keys are checked only once in each retention period
-_ARCHIVE_S = 7 * 24 * 3600
 # Objects, promises of workflows that never ran, configuration and bookkeeping don't expire. Old
 # statistics are deleted only when a later invocation ends.
 PERMANENT_TABLES = frozenset(
@@ -209,9 +209,10 @@ async def _await_expiry(backend: Backend) -> list[str]:
     for _ in range(_EXPIRY_PERIODS_MAX):
         await asyncio.sleep(RETENTION_S + 30)
         remaining = sorted(set(tables_containing(backend.stores())) - PERMANENT_TABLES)
-        if remaining == ["EXPIRIES", "FAILED_CALLERS"]:
-            # A caller is remembered for as long as a failed call to a built-in service is archived.
-            await backend.skip_time(_ARCHIVE_S)
+        if remaining and {*remaining} <= {"EXPIRIES", "FAILED_CALLERS", "WORKFLOW_USES"}:
+            # A caller is remembered for as long as a failed call to a built-in service is archived,
+            # and a workflow's key refuses late answers for even longer.
+            await backend.skip_time(LATE_ANSWER_MS // 1000)
         if not remaining:
             break
     return remaining
