@@ -202,6 +202,12 @@ def test_killed_saga_is_unverified(durable, way, victim, status):
     check_skipped(durable, "unverified", status)
 
 
+def test_killed_saga_is_flagged(durable):
+    start(durable, order, "inline", "hangs")
+    operate(durable, "kill", "order")
+    assert [each.status for each in durable.client.list(saga="incomplete")] == ["killed"]
+
+
 @pytest.mark.parametrize(("way", "ending"), [("relay", "bug"), ("send", "hangs")])
 def test_saga_that_gave_up_or_is_still_open_is_unverified(durable, way, ending):
     start(durable, order, way, ending)

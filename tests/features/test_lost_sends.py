@@ -4,6 +4,7 @@ import asyncio
 from datetime import timedelta
 
 import pytest
+from tests.embed.admin_requests import admin
 
 from perdure import Object, Service, TerminalError, Workflow, handler, promise, state, step
 
@@ -136,3 +137,10 @@ def test_joining_moves_a_relative_deadline(durable, client, is_absolute):
     client.send(sync, "acme")
     durable.advance(minutes=61)
     assert [each.status for each in client.list()] == ["succeeded" if is_absolute else "cancelled"]
+
+
+def test_starting_a_call_early_moves_its_deadline(durable, client):
+    client.using(delay=86_400, deadline=600).send(sync, "acme", 3600)
+    admin(durable, "POST", "/perdure/jobs", {"verb": "start", "filter": {"handler": "sync"}})
+    durable.advance(minutes=11)
+    assert [each.status for each in client.list()] == ["cancelled"]

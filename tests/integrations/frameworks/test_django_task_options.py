@@ -19,7 +19,7 @@ from tests.integrations.frameworks.django_app import (
     task,
 )
 
-from perdure import DeadlineExceeded, Pool, Retry, RetryLater, Service, Unique
+from perdure import DeadlineExceeded, Pool, Retry, RetryLater, Service, Unique, current_step
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_invocation_id
 from perdure.django import aclient, arun_task, as_call, client, declarations, task_options
@@ -43,6 +43,13 @@ def sync_account(tenant: str = "acme") -> str:
     if errors:
         raise errors.pop(0)
     return tenant
+
+
+@task
+def pay() -> None:
+    calls.append(current_step().idempotency_key)
+    if errors:
+        raise errors.pop(0)
 
 
 @task
@@ -77,7 +84,7 @@ def _reset():
     yield
     for collection in (calls, errors, declarations.named_tasks, declarations.pooled_tasks):
         collection.clear()
-    for each in (sync_account, renamed, count_down):
+    for each in (sync_account, pay, renamed, count_down):
         vars(each.func).pop(declarations.ATTRIBUTE, None)
     load_task_services()
 
@@ -94,6 +101,18 @@ def test_tasks_run_on_request_with_their_retries(durable):
     durable.run_tasks()
     assert refreshed(flaky).return_value == [3, flaky.id]
     assert (refreshed(failing).status, len(failing.errors)) == ("FAILED", 10)
+
+
+@pytest.mark.parametrize(("hours", "status"), [(None, "paused"), (48, "succeeded")])
+def test_task_pauses_once_its_key_is_too_old(durable, hours, status):
+    if hours:
+        task_options(key_lifetime=timedelta(hours=hours))(pay)
+    durable.run_tasks()
+    errors.append(RetryLater(timedelta(hours=31)))
+    pay.enqueue()
+    durable.advance(hours=32)
+    assert [each.status for each in durable.client.list()] == [status]
+    assert len(calls) == 1 + (status == "succeeded")
 
 
 def test_later_tasks_start_immediately_and_keep_their_delays(durable):
@@ -309,7 +328,8 @@ def test_unique_task_is_joined_however_it_is_enqueued(durable):
     task_options(unique="{input:/tenant}")(sync_account)
     durable.serve(callers, DjangoOutbox)
     durable.run_tasks()
-    ids = [later(sync_account).enqueue("acme").id]
+    errors.append(RetryLater(3600))
+    ids = [sync_account.enqueue("acme").id]
     with transaction.atomic():
         ids += [sync_account.enqueue().id, sync_account.enqueue(tenant="acme").id]
     entry = _make_entry(sync_account, [], {})
@@ -321,12 +341,12 @@ def test_unique_task_is_joined_however_it_is_enqueued(durable):
     )
     caller = durable.start(call_task, "acme")
     sync_account.enqueue("other")
-    assert [sync_account.get_result(id).status for id in ids] == ["READY"] * 4
-    assert (caller.result, calls) == ("acme", ["other", "acme"])
+    assert not any(sync_account.get_result(id).is_finished for id in ids)
+    assert (caller.result, calls) == ("acme", ["acme", "other", "acme"])
     results = [sync_account.get_result(id) for id in ids]
     assert [(each.id, each.return_value) for each in results] == [(id, "acme") for id in ids]
     sync_account.enqueue()
-    assert calls == ["other", "acme", "acme"]
+    assert calls == ["acme", "other", "acme", "acme"]
 
 
 def test_each_tenant_has_its_own_unique_task(durable, tenant):
