@@ -12,6 +12,7 @@ from perdure.cli.invocations import invocation_selection
 
 def purge_three_pages(terminal: Terminal, admin: FakeAdminServer) -> Done:
     query = {"status": "completed", "limit": invocation_selection.LIST_PAGE, "order": "newest"}
+    query["outbox"] = "show"
     for number in range(3):
         page = {"invocations": [{"id": f"inv_{number}_{each}"} for each in range(500)]}
         cursor = {"cursor": str(number + 1)} if number < 2 else {}

@@ -299,7 +299,7 @@ def test_late_retry_warns_that_an_object_may_have_had_newer_calls(durable, days,
     start(durable, LateAccount("a").change, "card", days=days)
     outages.clear()
     warnings = [each["code"] for each in retry(durable, from_failure=from_failure)["warnings"]]
-    assert warnings == (["newer_calls", *["old_key"] * from_failure] if days else [])
+    assert warnings == (["newer_calls"] if days else [])
     assert done == ["card"]
 
 

@@ -6,6 +6,7 @@ from dataclasses import make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from time import time as imported_time
 
 import pydantic
 import pytest
@@ -62,6 +63,12 @@ async def nightly() -> None:
 def freeze(request, durable):
     durable.serve(calendar)
     return freeze_time if request.param == "freezegun" else partial(time_machine.travel, tick=False)
+
+
+def test_imported_clock_can_be_frozen_after_a_handler_has_run(durable, freeze):
+    durable.run(nightly)
+    with freeze(START):
+        assert imported_time() == START.timestamp()
 
 
 @pytest.mark.parametrize("year", [2020, 2120])

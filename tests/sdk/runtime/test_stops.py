@@ -23,7 +23,6 @@ from pathlib import Path
 from time import time as imported_time
 
 import cloudpickle
-import freezegun
 import pytest
 from tests.sdk.handler_runs import make
 from tests.sdk.simulated_server import SimulatedServer
@@ -189,8 +188,6 @@ def test_other_code_gets_the_originals(durable):
     factory = Stamped.__dataclass_fields__["at"].default_factory
     assert pickle.loads(pickle.dumps(copy.deepcopy(factory)))() <= datetime.now()
     assert pickle.loads(pickle.dumps([open, imported_time])) == [open, time.time]
-    with freezegun.freeze_time("2001-01-01"):
-        assert imported_time() < 10**9
 
 
 def test_monotonic_deadline_expires_although_the_handler_is_replayed(durable):
