@@ -190,3 +190,13 @@ def test_separated_keys_need_no_journal(h: Harness) -> None:
         h.end(ids[tenant], e.output())
     assert len({*ids.values()}) == 3
     assert {tenant: h.use(tenant) for tenant in ids} == ids
+
+
+def test_alias_of_an_archived_failure_leaves_the_partition_idle(h):
+    h.upgrade()
+    id = h.use("", failure_retention_ms=7 * e.DAY_MS)
+    h.end(id, e.output_failure(500, "no"))
+    for duration_ms in (e.DAY_MS, 1):
+        h.advance(duration_ms)
+    assert h.row(id).is_archived
+    assert sum(h.advance(1000) for _ in range(10)) == 0
