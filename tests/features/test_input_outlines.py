@@ -182,13 +182,13 @@ def check_refusals(signature: Signature, values: list[object]) -> None:
                 pytest.fail(f"the handler reads {value!r}, but the server reports: {problem}")
 
 
-@pytest.mark.parametrize("hint", [*TYPES, *MSGSPEC_ONLY, *MODELS], ids=str)
+@pytest.mark.parametrize("hint", [*TYPES, *MSGSPEC_ONLY, *MODELS])
 def test_refused_argument_is_unreadable(hint):
     check_refusals(signature_of(hint), VALUES)
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-@pytest.mark.parametrize("hint", [*TYPES, *MODELS], ids=str)
+@pytest.mark.parametrize("hint", [*TYPES, *MODELS])
 def test_refused_field_of_a_model_is_unreadable(hint, is_strict):
     model = pydantic.create_model("Event", __config__=ConfigDict(strict=is_strict), f=(hint, ...))
     check_refusals(signature_of(model), [{}, *({"f": each} for each in VALUES)])
