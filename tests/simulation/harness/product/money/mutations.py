@@ -32,8 +32,17 @@ MUTATIONS = [
     Mutation(
         simulation.ONCE,
         "a key's first read survives a power cut",
-        patch.object(key_marks, "note_read", lambda *_: None),
+        patch.object(key_marks, "note_read", lambda *_, **__: None),
         _order("payout", "hangs", last=s.Visit(72, is_dark=True)),
+    ),
+    Mutation(
+        simulation.ONCE,
+        "a step that is known to read its key announces that first",
+        patch.object(key_marks, "should_announce", lambda _: False),
+        s.Scenario(
+            (s.Order(), s.Order(visit=1, cuts_power=True)),
+            (_DAY, _DAY, s.Visit(72, is_dark=True)),
+        ),
     ),
     *(
         Mutation(

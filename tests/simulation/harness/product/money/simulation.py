@@ -68,6 +68,8 @@ class _Player:
             self._client = backend.client()
             for number, order in self._orders.items():
                 self._world.open_account(number, remembers_forever=order.shape == "lasting")
+                if order.cuts_power:
+                    self._world.accounts[number].on_first_payment = backend.kill_workers
             for index, visit in enumerate(self._visits):
                 await self._visit(index, visit)
             await self._visit(len(self._visits), s.Visit(1, retries=1, resumes=True))

@@ -19,6 +19,8 @@ class Order(Value):
     moods: tuple[Mood, ...] = ()
     # At this many visits, starting with its first, shipping and refunds are down.
     bad_visits: int = 0
+    # Whether the workers lose power at the instant of its payment. The next visit must be dark.
+    cuts_power: bool = False
 
 
 class Approval(Value):

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
@@ -27,6 +28,7 @@ class Account:
     most_payments: int = 0
     is_shipped: bool = False
     was_unpaid: bool = False  # at any time since it was shipped
+    on_first_payment: Callable[[], None] | None = None
 
 
 @dataclass
@@ -57,6 +59,8 @@ class World:
             account.payments += 1
             account.most_payments = max(account.most_payments, account.payments)
             self.log(f"order {order} is charged with the key", key[-22:])
+            if account.on_first_payment is not None and account.most_payments == 1:
+                account.on_first_payment()
         await asyncio.sleep(_RESPONSE_S)
         while account.mood == mood == "hangs":  # noqa: ASYNC110 - time is virtual
             await asyncio.sleep(1)
