@@ -200,3 +200,4 @@ def test_alias_of_an_archived_failure_leaves_the_partition_idle(h):
         h.advance(duration_ms)
     assert h.row(id).is_archived
     assert sum(h.advance(1000) for _ in range(10)) == 0
+    h.advance(7 * e.DAY_MS)
