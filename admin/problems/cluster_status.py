@@ -157,6 +157,8 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     snapshot_shortfall_bytes: int = 0
     # True while new work is still accepted, but the free space is close to the reserve.
     is_disk_low: bool = False
+    # The partitions in whose tables a single node has found damage.
+    unreadable: tuple[int, ...] = ()
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,7 +28,13 @@ from perdure.admin.problems.partition_problems import partition_problems, replic
 from perdure.admin.problems.pending_features import held_back_problems
 from perdure.admin.problems.problem_groups import group_problems
 from perdure.admin.problems.problem_text import compose, link, linked_problem, reword
-from perdure.admin.problems.problem_types import Problem, ProblemAction, Severity, list_names
+from perdure.admin.problems.problem_types import (
+    Problem,
+    ProblemAction,
+    Severity,
+    list_names,
+    list_partitions,
+)
 from perdure.admin.problems.zone_problems import outage_problems, zone_problems
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.membership import MemberState
@@ -134,6 +140,13 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
             f"{status.pin_conflicts} time{'s' * (status.pin_conflicts != 1)}",
             "this is a bug, because the metadata assigned one segment to two nodes: keep all data "
             "directories, and report it",
+        )
+    if unreadable := status.findings.unreadable:
+        yield Problem(
+            Severity.CRITICAL,
+            f"the tables of {list_partitions(unreadable)} are damaged on {name}",
+            "check the disk, keep a copy of the data directory, and restore the backup (see error "
+            "STO0002)",
         )
     if status.findings.is_disk_low:
         yield Problem(

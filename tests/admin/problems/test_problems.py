@@ -135,6 +135,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         ),
         (cluster(node(ONE, is_disk_unfit=True), node(TWO), node(THREE)), 1, "disk of node-1"),
         (cluster(findings=MaintenanceResults(is_disk_low=True)), 1, "node-1 is nearly full"),
+        (cluster(findings=MaintenanceResults(unreadable=(3,))), 0, "partition 3 are damaged"),
         (cluster(node(ONE, loop_lag_ms=4000), node(TWO), node(THREE)), 1, "for 4000 ms"),
         (
             cluster(node(ONE), node(TWO, clock_error_ms=172_800_007, is_clock_wrong=True)),
