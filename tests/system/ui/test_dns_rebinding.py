@@ -1,4 +1,4 @@
-"""A page whose name resolves to this machine can't call the handlers of a local ingress.
+"""A page whose name resolves to this machine can't call the handlers of an open ingress.
 
 Chromium resolves every name to 127.0.0.1 here, as it would after a website changed its DNS record.
 """
