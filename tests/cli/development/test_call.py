@@ -156,7 +156,8 @@ def test_deep_nesting_is_refused(node, terminal, line):
 
 
 def test_schedule_warns_of_a_rounded_number(perdure):
-    done = perdure("schedules put b --call Shop/greet --every 9d --input 0.12345678901234567891")
+    given = '{"item":"tea","card":"visa","tip":0.12345678901234567891}'
+    done = perdure(f"schedules put b --call Shop/buy --every 9d --input '{given}'")
     assert done.code == 0 and "is rounded" in done.err
 
 

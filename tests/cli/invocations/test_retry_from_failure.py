@@ -262,7 +262,8 @@ def test_second_rerun_asks_only_on_a_terminal(operator: Operator) -> None:
 
 def test_describe_follows_a_saga_to_its_new_id(operator: Operator) -> None:
     id = operator.run_during_outage(invoice_in_saga)
-    operator.take_next_step(id)
+    assert "(dry run)" in operator.take_next_step(id).err  # A step has used its key.
+    operator.terminal.type("invocations", "retry", id, "--admin-url", operator.admin_url)
     operator.wait_until_idle()
     assert re.search(r"^status +succeeded$", operator.take_next_step(id).out, re.MULTILINE)
 

@@ -1,6 +1,7 @@
 """The patterns in the guides of Google's ADK, with the real model clients."""
 
 import asyncio
+import gc
 import ssl
 import sys
 import warnings
@@ -354,6 +355,16 @@ def test_subagent_in_a_step(side):
     return ask(side, make_agent(side, tools=[delegate]), call("delegate", guest="NAME"))
 
 
+@pytest.fixture
+def _collect_garbage():
+    """ADK drops a coroutine when it is interrupted, and its warning would fail a later test."""
+    yield
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "coroutine 'Event.wait' was never awaited")
+        gc.collect()
+
+
+@pytest.mark.usefixtures("_collect_garbage")
 @reports("McpToolset", "@step")
 def test_mcp_toolset(side):
     server = StdioConnectionParams(
