@@ -144,7 +144,7 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
     if unreadable := status.findings.unreadable:
         yield Problem(
             Severity.CRITICAL,
-            f"the tables of {list_partitions(unreadable)} are damaged on {name}",
+            f"the tables of {list_partitions([*unreadable])} are damaged on {name}",
             "check the disk, keep a copy of the data directory, and restore the backup (see error "
             "STO0002)",
         )
