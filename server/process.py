@@ -140,9 +140,11 @@ async def _run_until_stopped(
     await node.stop(is_clean=info is not None)
     await supervisor.aclose()
     log.info("node.stopped")
+    # A script that goes on to release the disk sees only the exit code.
+    code = 1 if node.has_left_backup_incomplete else 0
     if isinstance(failure, RestartRequested):
-        return 0 if stopped.is_set() else None
-    return EXIT_REMOVED if failure is not None and machine is not None else 0
+        return code if stopped.is_set() else None
+    return EXIT_REMOVED if failure is not None and machine is not None else code
 
 
 async def _stop_after_failure(node: Node, failure: BaseException) -> int:
