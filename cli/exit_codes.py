@@ -4,6 +4,7 @@ from typing import Final
 
 from perdure.core.errors import (
     AddressInUse,
+    DestinationMissing,
     InvalidConfiguration,
     NodeUnreachable,
     PerdureError,
@@ -33,7 +34,7 @@ MEANINGS: Final = {
 
 def exit_code(error: PerdureError) -> int:
     match error:
-        case InvalidConfiguration() | UnreadableConfiguration():
+        case InvalidConfiguration() | UnreadableConfiguration() | DestinationMissing():
             return CONFIGURATION
         case AddressInUse():
             return START

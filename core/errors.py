@@ -65,6 +65,11 @@ class UnsupportedLmdb(PerdureError):
     title = "this build of the lmdb package is not supported"
 
 
+class DestinationMissing(PerdureError):
+    code = "CONF0005"
+    title = "the node has made backups, but no longer has a snapshot destination"
+
+
 # --- Command line ---------------------------------------------------------------------------------
 
 

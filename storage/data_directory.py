@@ -38,6 +38,7 @@ PARTITIONS_FOLDER = "partitions"
 COPIES_FOLDER = "copies"  # staging area for snapshot uploads and downloads
 MEMBER_FOLDER = "metadata-member"
 RUNS_FILE = "RUNS"  # only on a single node that has had a snapshot destination
+DESTINATION_FILE = "DESTINATION"  # the snapshot destination of the last start
 QUORUM_FILE = "quorum"
 PROMOTION_PLAN = "formation"
 SINGLE_NODE_REGISTER = "metadata/cluster"

@@ -101,7 +101,8 @@ def test_shown_default_parses_back_from_every_source(row: Setting) -> None:
     ):
         # Choosing a retention period turns off the default archive, whatever the period is.
         assert replace(loaded.config.retention, failures_ms=None) == Config().retention
-        assert replace(loaded.config, retention=Config().retention) == Config()
+        snapshots = replace(loaded.config.snapshots, is_turned_off=False)
+        assert replace(loaded.config, retention=Config().retention, snapshots=snapshots) == Config()
         assert loaded.sources[row.key].kind is not SourceKind.DEFAULT
 
 
