@@ -148,6 +148,7 @@ class Authenticator:
         is_local: Whether the port listens on a loopback address.
         sessions: Returns the cookie signing keys. None if browsers can't sign in on this port.
         note_use: Called with a key's digest whenever the key is accepted.
+        advice: Tells a caller without credentials how to get a key, or to open the port.
     """
 
     def __init__(
@@ -160,6 +161,7 @@ class Authenticator:
         is_local: bool,
         sessions: Callable[[], Sessions] | None = None,
         note_use: Callable[[bytes], object] = len,
+        advice: str = "",
     ) -> None:
         self.port = port
         self.is_local = is_local
@@ -175,6 +177,7 @@ class Authenticator:
         # None as long as only API keys are accepted.
         self.identities: Identities | None = None
         self._note_use = note_use
+        self._advice = advice
 
     @property
     def access(self) -> Access:
@@ -188,7 +191,7 @@ class Authenticator:
         if auth_mode is AuthMode.AUTO:
             auth_mode = self._table().access.auth_mode(self.port)
         if auth_mode is AuthMode.AUTO:
-            return self.port is Port.ADMIN and not self.is_local
+            return not self.is_local and (self.port is Port.ADMIN or self.access.closes_ingress)
         return auth_mode is AuthMode.CLOSED
 
     @property
@@ -394,7 +397,8 @@ class Authenticator:
         advice = f"send it as `authorization: Bearer {PREFIX}…`"
         if self.port is Port.ADMIN:
             advice += ", or set PERDURE_AUTH_TOKEN (for restate commands: RESTATE_AUTH_TOKEN)"
-        return f"the {self.port.value} port needs an API key{suffix}: {advice}"
+        message = f"the {self.port.value} port needs an API key{suffix}: {advice}"
+        return f"{message}. {self._advice}" if self._advice else message
 
 
 def find_credentials(headers: Headers) -> Credentials:

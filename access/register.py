@@ -30,8 +30,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*", re.ASCII)
 class AuthMode(StrEnum):
     """Whether a port requires authentication (``closed``) or not (``open``).
 
-    With ``auto``, the admin port is closed if it listens on a non-loopback address. Other ports are
-    open.
+    With ``auto``, a port is open on a loopback address and closed on any other. The exception is
+    the ingress of an installation from before release 0.14.0, which is open.
     """
 
     AUTO = "auto"
@@ -99,6 +99,9 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     # True if an open loopback ingress rejects other websites. Clusters from before release 0.8.0
     # may depend on such requests.
     refuses_cross_site: bool = False
+    # True if ``auto`` closes an ingress on a network address. The callers of a cluster from before
+    # release 0.14.0 may have no keys.
+    closes_ingress: bool = False
 
     def auth_mode(self, port: Port) -> AuthMode:
         return self.ingress if port is Port.INGRESS else self.admin

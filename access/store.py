@@ -36,7 +36,7 @@ async def create_access(metadata: MetadataStore) -> None:
     make the cluster look like one from an earlier release, and its ports would require no
     authentication.
     """
-    initial = Access(refuses_cross_site=True)
+    initial = Access(refuses_cross_site=True, closes_ingress=True)
     await edit_register(metadata, KEY, Access, lambda known: initial if known is None else None)
 
 

@@ -26,7 +26,9 @@ x-environment: &environment
   # PERDURE_ENGINE_PROCESSES: "4" # per container, to use more than one core
   PERDURE_CLUSTER__MEMBERS: "node-1=node-1:5123, node-2=node-2:5123, node-3=node-3:5123"
   PERDURE_CLUSTER__SECRET_FILE: /run/secrets/cluster
-  PERDURE_ADMIN__ACCESS: open # remove this if you publish the port beyond this machine
+  # Remove these two to require API keys, and before you publish the ports beyond this machine.
+  PERDURE_INGRESS__ACCESS: open
+  PERDURE_ADMIN__ACCESS: open
   PERDURE_SNAPSHOTS__DESTINATION: s3://perdure/compose
   PERDURE_SNAPSHOTS__ENDPOINT_URL: http://store:8333
   PERDURE_SNAPSHOTS__REGION: us-east-1

@@ -67,7 +67,8 @@ class Embedded(Client):
         services: The services, objects and workflows to serve, or a single ``App``. Defaults to
             everything that the program has declared.
         ingress: An address such as ``"127.0.0.1:8080"`` on which other programs can call your
-            handlers. By default, no port is opened.
+            handlers. By default, no port is opened. On a network address, callers need an API key.
+            To create one with ``perdure auth create``, also pass ``admin="127.0.0.1:9070"``.
         admin: An address for the admin API, which the command line needs. By default, no port is
             opened.
         on_failure: An optional callback that receives the exception if the engine fails, for
@@ -78,6 +79,8 @@ class Embedded(Client):
         admin_url: The URL of the admin API once it is listening, or an empty string.
         failure: The exception with which the engine failed, or None.
     """
+
+    _reads_settings = False
 
     def __init__(
         self,
@@ -99,7 +102,10 @@ class Embedded(Client):
             replace(self._configure(folder, ingress, admin), shutdown_timeout_ms=_CALLS_END_MS),
             InProcessServer(self._endpoint, self._endpoint.on_head),
             enabled,
-            HostProcess(storage=MemoryStorage() if folder is None else None),
+            HostProcess(
+                storage=MemoryStorage() if folder is None else None,
+                reads_settings=self._reads_settings,
+            ),
             source=app._origin.source,
         )
         self._shared: dict[Listener, socket] = {}  # ports that outlive this process
@@ -263,6 +269,8 @@ class ConfiguredEngine(Embedded):
     Unlike ``Embedded``, it takes a complete ``Config``, and always opens the ingress and admin
     ports.
     """
+
+    _reads_settings = True
 
     def __init__(self, config: Config, app: App) -> None:
         self._config = config

@@ -32,6 +32,7 @@ class HostProcess(msgspec.Struct, frozen=True):
         storage: The storage to use instead of the configured data directory.
         services: The services that run in this process, keyed by the hostname in their URLs.
         is_embedded: Whether the node runs inside an application, and so needs no admin socket.
+        reads_settings: Whether users can configure the node, which they can't with ``Embedded``.
         sibling_sockets: The admin sockets of the other engine processes behind the same ports.
         machine: The status table shared with those processes, in a multi-machine cluster.
         joint_stop: Coordinates the shutdown of those processes, on a standalone machine.
@@ -45,6 +46,7 @@ class HostProcess(msgspec.Struct, frozen=True):
     wal_sizes: WalSizes | None = None
     services: "Mapping[str, InProcessServer]" = msgspec.field(default_factory=dict)
     is_embedded: bool = False
+    reads_settings: bool = True
     sibling_sockets: tuple[Path, ...] = ()
     machine: "MachineStatus | None" = None
     joint_stop: "JointStop | None" = None

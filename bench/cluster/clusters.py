@@ -178,6 +178,7 @@ class Perdure(Cluster):
             "PERDURE_NODE_NAME": node,
             "PERDURE_BIND_IP": addresses[node],
             "PERDURE_BASE_DIR": str(self.folder / node),
+            "PERDURE_INGRESS__ACCESS": "open",
             "PERDURE_ADMIN__ACCESS": "open",
         }
         if self._is_clustered():

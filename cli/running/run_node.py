@@ -222,7 +222,7 @@ def _log_configuration(loaded: ResolvedConfig) -> None:
     ):
         advice = (
             "the ingress uses PORT, but only this machine can reach it: on a hosting platform, "
-            "set bind-ip to '*' and ingress.access to 'closed'"
+            "set bind-ip to '*'"
         )
         log.warning("config.port.loopback", address=str(address), advice=advice)
     variable = next(filter(os.environ.get, _TRACING_VARIABLES), None)

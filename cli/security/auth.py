@@ -28,6 +28,7 @@ from perdure.cli.security.grants import last_use, limits_of, rights_of, texts_of
 from perdure.cli.security.rights_options import rights_document, rights_options
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.core.errors import Conflict
 from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, SESSION_MS
 from perdure.core.text_files import decode_text
 
@@ -346,6 +347,16 @@ def login(context: CliContext, role: str, is_opened: bool) -> None:
 def _change_doors(context: CliContext, ports: tuple[str, ...], state: str) -> None:
     document = context.client.request("PATCH", _DOORS_AT, dict.fromkeys(ports, state)).document
     context.emit(document, lambda: _show_doors(document))
+    for door in rows_of(document, "doors"):
+        port = door.get("port")
+        if port in ports and door.get("is_closed") != (state == "closed"):
+            cause = f"doors.{port} in the access file"
+            if door.get("setting") != "auto":
+                cause = f"the setting {port}.access (PERDURE_{str(port).upper()}__ACCESS)"
+            raise Conflict(
+                f"the change is saved, but the {port} port is not {state} yet: remove {cause}, "
+                "which overrides it"
+            )
 
 
 def _show_doors(document: Document) -> None:

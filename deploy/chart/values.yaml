@@ -94,8 +94,8 @@ settings: {}
 # After changing a Secret that you created yourself, run `kubectl rollout restart statefulset/perdure`.
 secrets: { cluster: "", credentials: {} }
 
-# Exposes the ingress outside the Kubernetes cluster. Unless you require API keys, anyone who can reach the host can
-# call your handlers.
+# Exposes the ingress outside the Kubernetes cluster. Callers need an API key, unless the port is open: check with
+# `perdure auth status`.
 ingress: { host: "", class: "", tlsSecret: "", annotations: {} }
 
 # Allows all nodes to run on one machine, for testing with kind or minikube. Your own `affinity` still applies.

@@ -1,6 +1,6 @@
 """Sets up authentication for a node's ports."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from perdure.access.authenticator import Authenticator
@@ -11,19 +11,21 @@ from perdure.access.port_auth import PortAuthenticators
 from perdure.access.recorded_headers import RecordedHeaders
 from perdure.access.register import Access, AuthMode, Port
 from perdure.access.rules import Issuer
+from perdure.access.sessions import Sessions
 from perdure.access.store import AccessStore
 from perdure.cluster.metadata.register_store import Registers
-from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.structured_logging import logger
 from perdure.node.config.enums import MetricsAccess
 from perdure.node.config.model import Config
+from perdure.server.host_process import HostProcess
+from perdure.server.setup.access_advice import advise
 
 log = logger("access")
 
 
 def make_authenticators(
-    config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
+    config: Config, metadata: Registers, host: HostProcess, entropy: Entropy, start: Start
 ) -> PortAuthenticators:
     """Creates the authenticators for the ingress and admin ports, and the metrics port if closed.
 
@@ -38,36 +40,42 @@ def make_authenticators(
 
         store = AccessStore(metadata, AccessFile(config.auth.access_file), digests)
         store.on_file_change = partial(_warn_about_ignored_entries, config)
-    use = KeyUse(metadata, config.node_name, clock)
-    ingress = Authenticator(
-        Port.INGRESS,
-        config.ingress.access,
-        lambda: store.table,
-        clock,
-        is_local=config.ingress.bind_address.is_loopback,
-        note_use=use.note,
+    use = KeyUse(metadata, config.node_name, host.clock)
+
+    def make_gate(
+        port: Port,
+        setting: AuthMode,
+        is_local: bool,
+        sessions: Callable[[], Sessions] | None = None,
+    ) -> Authenticator:
+        advice = advise(
+            port, setting, has_socket=host.has_operators, reads_settings=host.reads_settings
+        )
+        return Authenticator(
+            port,
+            setting,
+            lambda: store.table,
+            host.clock,
+            is_local=is_local,
+            sessions=sessions,
+            note_use=use.note,
+            advice=advice,
+        )
+
+    ingress = make_gate(
+        Port.INGRESS, config.ingress.access, config.ingress.bind_address.is_loopback
     )
-    admin = Authenticator(
+    admin = make_gate(
         Port.ADMIN,
         config.admin.access,
-        lambda: store.table,
-        clock,
-        is_local=config.admin.bind_address.is_loopback,
-        sessions=lambda: store.sessions,
-        note_use=use.note,
+        config.admin.bind_address.is_loopback,
+        lambda: store.sessions,
     )
     metrics = None
     if config.metrics_access is MetricsAccess.CLOSED:
-        metrics = Authenticator(
-            Port.METRICS,
-            AuthMode.CLOSED,
-            lambda: store.table,
-            clock,
-            is_local=False,
-            note_use=use.note,
-        )
+        metrics = make_gate(Port.METRICS, AuthMode.CLOSED, is_local=False)
     gates = [ingress, admin] if metrics is None else [ingress, admin, metrics]
-    identities = LazyIdentities(gates, clock, entropy, start)
+    identities = LazyIdentities(gates, host.clock, entropy, start)
     store.on_change(lambda: identities.replace(store.table.access))
     headers = RecordedHeaders(config.ingress.headers_not_recorded)
     return PortAuthenticators(store, use, ingress, admin, identities, headers, metrics)

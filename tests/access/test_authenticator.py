@@ -51,6 +51,16 @@ def _gate(
     [
         (Port.INGRESS, AuthMode.AUTO, Access(), True, False),
         (Port.INGRESS, AuthMode.AUTO, Access(), False, False),
+        (Port.INGRESS, AuthMode.AUTO, Access(closes_ingress=True), True, False),
+        (Port.INGRESS, AuthMode.AUTO, Access(closes_ingress=True), False, True),
+        (Port.INGRESS, AuthMode.OPEN, Access(closes_ingress=True), False, False),
+        (
+            Port.INGRESS,
+            AuthMode.AUTO,
+            Access(ingress=AuthMode.OPEN, closes_ingress=True),
+            False,
+            False,
+        ),
         (Port.ADMIN, AuthMode.AUTO, Access(), True, False),
         (Port.ADMIN, AuthMode.AUTO, Access(), False, True),
         (Port.ADMIN, AuthMode.AUTO, LEGACY_ACCESS, False, False),

@@ -23,11 +23,11 @@ from perdure.access.register import (
 from perdure.access.store import AccessStore, create_access
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.cluster.metadata.register_store import Unknown
-from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import Conflict, InvalidConfiguration, UnreadableConfiguration
 from perdure.core.structured_logging import EventLogger
 from perdure.node.config.model import AuthConfig, Config, IngressConfig
+from perdure.server.host_process import HostProcess
 from perdure.server.setup.auth import make_authenticators
 from perdure.storage.disk import OsDisk
 
@@ -76,7 +76,7 @@ def test_a_new_cluster_has_the_doors_of_now(tmp_path: Path) -> None:
         await create_access(metadata)
         store = AccessStore(metadata)
         await store.load()
-        assert store.register == Access(refuses_cross_site=True)
+        assert store.register == Access(refuses_cross_site=True, closes_ingress=True)
 
     asyncio.run(work())
 
@@ -210,14 +210,19 @@ def test_empty_file_revokes_keys_and_opens_no_port(
         await store.load()
         file.write_text(empty)
         await store.load()
-        assert store.table.access == Access(ingress=AuthMode.CLOSED, refuses_cross_site=True)
+        assert store.table.access == Access(
+            ingress=AuthMode.CLOSED, refuses_cross_site=True, closes_ingress=True
+        )
         assert "is empty" in store.file_problem
         assert events == ["access.file.empty"]
 
         restarted = AccessStore(metadata, AccessFile(file))
         await restarted.load()
         assert restarted.table.access == Access(
-            ingress=AuthMode.CLOSED, admin=AuthMode.CLOSED, refuses_cross_site=True
+            ingress=AuthMode.CLOSED,
+            admin=AuthMode.CLOSED,
+            refuses_cross_site=True,
+            closes_ingress=True,
         )
 
         file.write_text('doors.ingress = "auto"')
@@ -236,7 +241,7 @@ def test_entries_that_settings_override_draw_a_warning(tmp_path: Path, events: l
     async def work() -> None:
         metadata = FileMetadata(OsDisk(tmp_path))
         await make_authenticators(
-            config, metadata, SystemClock(), SystemEntropy(), _discard
+            config, metadata, HostProcess(), SystemEntropy(), _discard
         ).store.load()
 
     asyncio.run(work())

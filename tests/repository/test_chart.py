@@ -17,11 +17,19 @@ from tests.support.kubernetes_manifests import KUBERNETES, Manifest, check_manif
 from tools import chart_files
 
 CHART = KUBERNETES.with_name("chart")
-_BASE = ("network-policy", "disruptions", "defaults", "services", "nodes")
+_BASE = ("network-policy", "disruptions", "services", "nodes")
 _EARLIER_RELEASE = Path(__file__).with_name("chart_0_10_0.yaml")
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _TOLERATION = {"key": "pool", "value": "data", "effect": "NoSchedule"}
 _FROM_SECRET = {"valueFrom": {"secretKeyRef": {"name": "shop", "key": "password"}}}
+_LIVE_UPGRADE = ("--is-upgrade", "--dry-run=server", "--disable-openapi-validation")
+_KEY = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "perdure-scale-down"}}
+_OPEN_ADMIN = {
+    "apiVersion": "v1",
+    "kind": "ConfigMap",
+    "metadata": {"name": "perdure-defaults", "labels": {"app.kubernetes.io/name": "perdure"}},
+    "data": {"PERDURE_ADMIN__ACCESS": "open"},
+}
 
 pytestmark = pytest.mark.slow
 
@@ -99,11 +107,30 @@ def upgrade(
         installed["metadata"]["annotations"] = {"perdure/replicas": str(applied)}
     installed["spec"]["replicas"] = live
     installed["spec"]["template"]["spec"]["imagePullSecrets"] = [{"name": "login"}]
-    options = ("--is-upgrade", "--dry-run=server", "--disable-openapi-validation")
     values = {} if replicas is None else {"replicas": replicas}
-    with serve_stateful_set(installed, "shop", folder / "kubeconfig"):
-        made = render(helm, folder, *options, updatePolicy=False, **values)
+    with serve_stateful_set(installed, "shop", folder / "kubeconfig", _KEY):
+        made = render(helm, folder, *_LIVE_UPGRADE, updatePolicy=False, **values)
     return made["StatefulSet", "perdure"], made.get(("Job", "perdure-scale-down"))
+
+
+def test_removing_nodes_needs_a_key_unless_the_port_is_open(helm: Path, tmp_path: Path) -> None:
+    installed = render(helm, tmp_path, replicas=4)["StatefulSet", "perdure"]
+    advice = "auth create scale-down.*\n.*create secret generic perdure-scale-down"
+    with (
+        serve_stateful_set(installed, "shop", tmp_path / "kubeconfig"),
+        pytest.raises(AssertionError, match=advice),
+    ):
+        render(helm, tmp_path, *_LIVE_UPGRADE, replicas=3)
+    with serve_stateful_set(installed, "shop", tmp_path / "kubeconfig", _OPEN_ADMIN):
+        assert ("Job", "perdure-scale-down") in render(helm, tmp_path, *_LIVE_UPGRADE, replicas=3)
+
+
+@pytest.mark.parametrize("existing", [[], [_OPEN_ADMIN]], ids=["closed", "open"])
+def test_upgrade_leaves_the_admin_port_as_it_is(helm, tmp_path, existing) -> None:
+    (installed,) = documents("base/nodes.yaml")
+    with serve_stateful_set(installed, "shop", tmp_path / "kubeconfig", *existing):
+        made = render(helm, tmp_path, *_LIVE_UPGRADE)
+    assert [each for each in made.values() if "__ACCESS" in str(each)] == existing
 
 
 def test_lowered_value_removes_nodes_before_their_pods(helm: Path, tmp_path: Path) -> None:
@@ -449,9 +476,8 @@ def test_scale_down_job_can_run_alongside_the_nodes(helm: Path, tmp_path: Path) 
     values = pod_values("nodes")
     installed = render(helm, tmp_path, replicas=4, **values)["StatefulSet", "perdure"]
     values["tolerations"].append(_TOLERATION)
-    options = ("--is-upgrade", "--dry-run=server", "--disable-openapi-validation")
-    with serve_stateful_set(installed, "shop", tmp_path / "kubeconfig"):
-        made = render(helm, tmp_path, *options, replicas=3, **values)
+    with serve_stateful_set(installed, "shop", tmp_path / "kubeconfig", _KEY):
+        made = render(helm, tmp_path, *_LIVE_UPGRADE, replicas=3, **values)
     job = made["Job", "perdure-scale-down"]["spec"]["template"]
     for name in ("nodeSelector", "tolerations", "priorityClassName"):
         assert job["spec"][name] == values[name]

@@ -53,11 +53,15 @@ def test_kustomizations_list_all_manifests() -> None:
     assert {KUBERNETES / name for name in MANIFESTS} <= listed
 
 
-def test_settings_can_close_the_admin_port() -> None:
+def test_manifests_open_no_port() -> None:
+    assert [path for path in KUBERNETES.rglob("*.yaml") if "__ACCESS" in path.read_text()] == []
+
+
+def test_settings_can_close_the_admin_port_of_an_earlier_release() -> None:
     (container,) = nodes()["spec"]["template"]["spec"]["containers"]
-    assert "PERDURE_ADMIN__ACCESS" not in {each["name"] for each in container["env"]}
-    sources = [each["configMapRef"]["name"] for each in container["envFrom"][:2]]
-    assert sources == ["perdure-defaults", "perdure-settings"]  # the later one takes precedence
+    sources = [each["configMapRef"] for each in container["envFrom"][:2]]
+    names = ["perdure-defaults", "perdure-settings"]  # the later one takes precedence
+    assert sources == [{"name": name, "optional": True} for name in names]
 
 
 def test_pods_form_one_cluster() -> None:
@@ -237,9 +241,7 @@ def test_kustomize_builds_valid_manifests(kustomize: list[str], tmp_path: Path) 
     assert config.tls.certificate_file == Path(mount["mountPath"], "tls.crt")
     assert config.tls.key_file == Path(mount["mountPath"], "tls.key")
     names = {item["metadata"]["name"] for item in manifests if item["kind"] == "ConfigMap"}
-    assert {
-        source["configMapRef"]["name"] for source in pod["containers"][0]["envFrom"][:2]
-    } == names
+    assert {pod["containers"][0]["envFrom"][1]["configMapRef"]["name"]} == names
 
 
 @pytest.mark.slow

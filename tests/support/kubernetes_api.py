@@ -23,10 +23,18 @@ _KINDS = {
 
 
 @contextmanager
-def serve_stateful_set(manifest: Manifest, namespace: str, kubeconfig: Path) -> Iterator[None]:
-    """Serves ``manifest`` until the block ends, and writes the address to ``kubeconfig``."""
+def serve_stateful_set(
+    manifest: Manifest, namespace: str, kubeconfig: Path, *others: Manifest
+) -> Iterator[None]:
+    """Serves ``manifest`` until the block ends, and writes the address to ``kubeconfig``.
+
+    ``others`` are ConfigMaps and Secrets in the same namespace.
+    """
     path = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{manifest['metadata']['name']}"
     documents = {path: manifest, **dict(_describe_api())}
+    for each in others:
+        name = f"{each['kind'].lower()}s/{each['metadata']['name']}"
+        documents[f"/api/v1/namespaces/{namespace}/{name}"] = each
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -3,6 +3,15 @@ A hook that removes the surplus nodes before Helm changes the StatefulSet. Other
 work while the cluster is down.
 */}}
 {{- with (include "perdure.replicas" . | fromYaml).surplus }}
+{{- /* Helm shows this message, but not the log of a failed Job. */}}
+{{- $access := "" }}
+{{- range list "perdure-defaults" "perdure-settings" }}
+{{- $access = dig "data" "PERDURE_ADMIN__ACCESS" $access (lookup "v1" "ConfigMap" $.Release.Namespace .) }}
+{{- end }}
+{{- if not (or (eq $access "open") (lookup "v1" "Secret" $.Release.Namespace "perdure-scale-down")) }}
+{{- $kubectl := print "kubectl --namespace " $.Release.Namespace }}
+{{- fail (printf "removing nodes needs an API key. Create it, and repeat the upgrade:\n  key=$(%s exec perdure-0 -- perdure auth create scale-down --right own --right look) &&\n    %s create secret generic perdure-scale-down --from-literal=token=\"$key\"" $kubectl $kubectl) }}
+{{- end }}
 {{- /* The installed pod's settings, because a new account or pull secret doesn't exist until after the hook. */}}
 {{- $pod := (lookup "apps/v1" "StatefulSet" $.Release.Namespace "perdure").spec.template.spec }}
 {{- /*

@@ -4,6 +4,5 @@ resources:
   - services.yaml
   - network-policy.yaml
   - update-policy.yaml
-  - defaults.yaml
   - nodes.yaml
   - disruptions.yaml

@@ -57,7 +57,8 @@ spec:
             - { name: metadata, containerPort: 5124 }
           # Your settings and credentials, as environment variables: see example/.
           envFrom:
-            - configMapRef: { name: perdure-defaults }
+            # Only installations from before release 0.14.0 have this one, which keeps their admin port open.
+            - configMapRef: { name: perdure-defaults, optional: true }
             - configMapRef: { name: perdure-settings, optional: true }
             - secretRef: { name: perdure-credentials, optional: true }
           env:

@@ -9,7 +9,7 @@ spec:
   ports:
     - { name: ingress, port: 8080, targetPort: ingress }
 ---
-# The admin API, for operators and deployments. It requires no API key by default (see network-policy.yaml).
+# The admin API, for operators and deployments. It requires an API key, and network-policy.yaml limits who can connect.
 apiVersion: v1
 kind: Service
 metadata:

@@ -98,11 +98,12 @@ def _upgrade_previous_chart(folder: Path) -> None:
     run("tar", "--extract", "--file", archive, "--directory", folder)
     _install(folder / "deploy" / "chart", _use_s3(), f"image.repository={IMAGE}")
     kubectl("scale", "statefulset/perdure", "--replicas=4")
-    wait_updated()
+    nodes.open_ingress()  # The image is this release's.
     say("upgrading the chart and the image")
     with nodes.calls("Shop"):
         _upgrade("image.tag=2")
     _check_members(4)
+    perdure("nodes", "list", "--admin-url=http://perdure-0.perdure-nodes:9070")  # still open
 
 
 def _install_with_workers() -> None:
@@ -116,7 +117,7 @@ def _install_with_workers() -> None:
     commands = [line for line in notes.splitlines() if line.startswith("  ")]
     script = "\n".join(line for line in commands if "port-forward" not in line)
     assert "Shop" in run("sh", "-ec", script)
-    wait_updated()
+    nodes.open_ingress()
     assert _read_variable("DATABASE_PASSWORD") == _PASSWORD
     pods = get("pods", "--selector=team=shop")["items"]
     assert len(pods) == len(nodes.NODES) + 1, pods
@@ -182,7 +183,7 @@ def _reinstall_from(destination: str, credentials: Mapping[str, str]) -> None:
     say(f"backing up to {destination}, and restoring it in a new installation")
     values = {**_POD_VALUES, **_use_store(destination, credentials)}
     _install(_CHART, values, f"image.repository={IMAGE}")
-    wait_updated()
+    nodes.open_ingress()
     waiting = _start_purchases(_WAITING)
     perdure("snapshots", "create")
     _install(_CHART, values, f"image.repository={IMAGE}", f"{_RESTORE_FROM}={destination}")
@@ -214,6 +215,10 @@ def _scale_up() -> None:
 
 
 def _refuse_scale_down() -> None:
+    say("scaling down without an API key")
+    with pytest.raises(RuntimeError, match="needs an API key"):
+        _upgrade("replicas=3")
+    nodes.give_key("scale-down", "own", "look")
     say("scaling down without lowering the number of copies")
     with pytest.raises(RuntimeError, match="perdure-scale-down"):
         _upgrade("replicas=3")

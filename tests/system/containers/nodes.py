@@ -1,6 +1,7 @@
 """The nodes on Kubernetes: their manifests, their state, and commands for them."""
 
 import json
+import re
 import secrets
 import shutil
 from pathlib import Path
@@ -104,6 +105,20 @@ def perdure(*arguments: str) -> str:
         RuntimeError: it failed.
     """
     return run("kubectl", "exec", "perdure-0", "--", "perdure", *arguments)
+
+
+def open_ingress() -> None:
+    """Checks that a new installation rejects calls without a key, and then allows them."""
+    wait_updated()
+    assert ingress().call("Greeter", "greet", "Ada").status == 401
+    perdure("auth", "open", "ingress", "--yes")
+
+
+def give_key(job: str, *rights: str) -> None:
+    """Creates an API key in the Secret from which a job reads it."""
+    created = perdure("auth", "create", job, *(f"--right={each}" for each in rights))
+    (key,) = re.findall(r"pdk_\w{20,}", created)
+    run("kubectl", "create", "secret", "generic", f"perdure-{job}", f"--from-literal=token={key}")
 
 
 def copy_metadata(job: str) -> None:

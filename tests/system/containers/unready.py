@@ -1,6 +1,7 @@
 """Cuts pods off from the cluster, and checks what operators can do while they are unready."""
 
 import json
+import re
 
 from tests.support.polling import wait_for
 from tests.system.containers import nodes
@@ -14,8 +15,9 @@ _SECONDS = 300
 def run_unready() -> None:
     """Rolls out updates with two of three pods unready. Only a new pod can reconnect."""
     say("cutting off two pods")
+    (key,) = re.findall(r"pdk_\w{20,}", perdure("auth", "create", "viewer", "--role=viewer"))
     _make_unready("perdure-1", "perdure-2")
-    _read_status("perdure-1")
+    _read_status("perdure-1", key)
     _try_scaling_down()
     say("updating while two pods are unready")
     kubectl("rollout", "restart", "statefulset/perdure")
@@ -42,11 +44,14 @@ def _make_unready(*pods: str) -> None:
         run("curl", "--fail", "--silent", "--noproxy", "*", f"http://{address}:5122/health")
 
 
-def _read_status(pod: str) -> None:
+def _read_status(pod: str, key: str) -> None:
     """Reads the status inside an unready pod, and through the name that its peers use for it."""
     status = output("kubectl", "exec", pod, "--", "perdure", "cluster", "status")
     assert status.startswith("cluster "), status
-    listed = perdure("nodes", "list", "--json", f"--admin-url=http://{pod}.perdure-nodes:9070")
+    listed = run(
+        *("kubectl", "exec", "perdure-0", "--", "env", f"PERDURE_AUTH_TOKEN={key}"),
+        *("perdure", "nodes", "list", "--json", f"--admin-url=http://{pod}.perdure-nodes:9070"),
+    )
     assert len(json.loads(listed)["nodes"]) >= len(nodes.NODES), listed
 
 

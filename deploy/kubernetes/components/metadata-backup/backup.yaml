@@ -45,6 +45,9 @@ spec:
                 capabilities: { drop: [ALL] }
               env:
                 - { name: PERDURE_ADMIN_URL, value: "http://perdure-admin:9070" }
+                - name: PERDURE_AUTH_TOKEN
+                  valueFrom:
+                    secretKeyRef: { name: perdure-metadata-backup, key: token, optional: true }
               # Backups older than a day can't be restored, because leaders will have changed since then.
               command: [sh, -ec]
               args:
@@ -55,6 +58,11 @@ spec:
                     perdure metadata backup "$copy" && break
                     sleep "$seconds"
                   done
+                  if [ ! -e "$copy" ] && [ -z "$PERDURE_AUTH_TOKEN" ]; then
+                    echo 'This job has no API key. To create one, run:'
+                    echo '  key=$(kubectl exec perdure-0 -- perdure auth create metadata-backup --right own) &&'
+                    echo '    kubectl create secret generic perdure-metadata-backup --from-literal=token="$key"'
+                  fi
                   test -e "$copy"
                   find /backup -name 'metadata-*' -mmin +1440 -delete
               resources:
