@@ -15,6 +15,7 @@ from perdure.access.caller import ANONYMOUS, NO_LIMITS, Caller, Limits
 from perdure.access.evidence import CertificateEvidence, Evidence, KeyEvidence, TokenEvidence
 from perdure.access.keys import DIGEST_BYTES, LENGTH, PREFIX, digest_of, has_valid_checksum
 from perdure.access.permissions import ROLE_PERMISSIONS, Permission, Role
+from perdure.access.plaintext import is_plaintext_from_elsewhere
 from perdure.access.register import Access, AuthMode, Port
 from perdure.access.sessions import (
     Sessions,
@@ -29,6 +30,7 @@ from perdure.access.unidentified_callers import UnidentifiedCallers
 from perdure.core.clock import Clock
 from perdure.core.errors import (
     CredentialsMissing,
+    CredentialsNeedTls,
     CredentialsRefused,
     KeyLimitReached,
     PerdureError,
@@ -49,6 +51,11 @@ _READ_HEADERS = _OWN_HEADERS | {_COOKIE}
 _BEARER = "bearer"
 _UNAUTHORIZED = 401
 _TOKEN_DOTS = 2  # in a JSON Web Token
+NEEDS_TLS = (
+    "this node accepts credentials from other machines only over TLS: use https:// instead of "
+    "http://. To allow plain HTTP, for example behind a proxy that terminates TLS, start the node "
+    "with PERDURE_TLS__REQUIRED=false"
+)
 
 
 class Credentials(NamedTuple):
@@ -148,6 +155,7 @@ class Authenticator:
         is_local: Whether the port listens on a loopback address.
         sessions: Returns the cookie signing keys. None if browsers can't sign in on this port.
         note_use: Called with a key's digest whenever the key is accepted.
+        prefers_tls: Whether other machines must use TLS to send credentials.
         advice: Tells a caller without credentials how to get a key, or to open the port.
     """
 
@@ -161,6 +169,7 @@ class Authenticator:
         is_local: bool,
         sessions: Callable[[], Sessions] | None = None,
         note_use: Callable[[bytes], object] = len,
+        prefers_tls: bool = False,
         advice: str = "",
     ) -> None:
         self.port = port
@@ -177,6 +186,7 @@ class Authenticator:
         # None as long as only API keys are accepted.
         self.identities: Identities | None = None
         self._note_use = note_use
+        self._prefers_tls = prefers_tls
         self._advice = advice
 
     @property
@@ -201,6 +211,10 @@ class Authenticator:
         A port that the node's configuration explicitly opens doesn't count as exposed.
         """
         return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
+
+    def lacks_tls(self, exchange: Exchange) -> bool:
+        """Returns whether a request's connection is unfit to carry credentials."""
+        return self._prefers_tls and is_plaintext_from_elsewhere(exchange)
 
     def has_key(self, name: str) -> bool:
         """Returns whether an API key with this name exists and hasn't expired."""
@@ -240,7 +254,7 @@ class Authenticator:
 
         Raises:
             CredentialsMissing: The port is closed, and the request has no credentials.
-            CredentialsRefused: The API key or token is invalid.
+            CredentialsRefused: The API key or token is invalid, or was sent without TLS.
             NoRuleFits: The caller is authenticated, but no rule grants it any permission.
             IssuerUnavailable, TooManyRequests: The token can't be verified at the moment.
             KeyLimitReached: The key has exceeded its rate limit.
@@ -249,6 +263,8 @@ class Authenticator:
         if exchange.caller is None:
             try:
                 caller, is_token = self._identify(credentials, exchange)
+                if caller is not ANONYMOUS and self.lacks_tls(exchange):
+                    raise CredentialsNeedTls(NEEDS_TLS)
             except CredentialsRefused:
                 self._rejected_count += 1
                 self._count(self.refused, exchange)
@@ -394,7 +410,8 @@ class Authenticator:
 
     def _explain(self, other: str) -> str:
         suffix = f", and the request has {other}" if other else ""
-        advice = f"send it as `authorization: Bearer {PREFIX}…`"
+        how = " over HTTPS" if self._prefers_tls else ""
+        advice = f"send it{how} as `authorization: Bearer {PREFIX}…`"
         if self.port is Port.ADMIN:
             advice += ", or set PERDURE_AUTH_TOKEN (for restate commands: RESTATE_AUTH_TOKEN)"
         message = f"the {self.port.value} port needs an API key{suffix}: {advice}"

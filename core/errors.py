@@ -620,6 +620,11 @@ class CredentialsRefused(PerdureError):
     http_status = 401
 
 
+class CredentialsNeedTls(CredentialsRefused):
+    code = "AUTH0007"
+    title = "the credentials were sent without TLS"
+
+
 class RightMissing(PerdureError):
     code = "AUTH0003"
     title = "permission denied"

@@ -14,6 +14,7 @@ from perdure.node.config.modes import MODE_PHRASES, Mode, Risk, describe_conditi
 from perdure.node.config.resolution import ResolvedConfig
 
 _EMPTY = (None, (), False)
+_PLAIN_HTTP = ("tls.required", "false")
 
 
 class Ignored(msgspec.Struct, frozen=True):
@@ -50,7 +51,8 @@ def find_ignored(
         if setting.key not in loaded.given or (is_default and value in _EMPTY):
             continue
         if reason := _find_reason(setting, mode, texts, has_program):
-            is_harmless = is_default or setting.kind.show(value) == "open"
+            shown = setting.kind.show(value)
+            is_harmless = is_default or shown == "open" or (setting.key, shown) == _PLAIN_HTTP
             risk = Risk.NONE if is_harmless else setting.applies.risk
             yield Ignored(setting.key, source.name, reason, risk)
 

@@ -35,10 +35,11 @@ class TlsConfig(msgspec.Struct, frozen=True, kw_only=True):
         "Rules in `auth.access-file` determine each client's permissions. Clients without a "
         "certificate can still connect.",
     )
-    required: bool = setting(
-        False,
-        BOOLEAN,
+    required: bool | None = setting(
+        None,
+        optional(BOOLEAN, "auto"),
         ALL_NODES.guarding(Risk.INGRESS | Risk.ADMIN),
-        "Reject plain HTTP requests with status 400, except for health checks. By default, each "
-        "port accepts both HTTP and HTTPS.",
+        "Which plain HTTP requests to reject once a certificate is configured. `auto` rejects "
+        "those that come from another machine with an API key, token or session cookie. "
+        "`true` rejects all except health checks, with status 400. `false` rejects none.",
     )

@@ -59,6 +59,7 @@ def make_authenticators(
             is_local=is_local,
             sessions=sessions,
             note_use=use.note,
+            prefers_tls=config.has_tls and config.tls.required is None,
             advice=advice,
         )
 

@@ -9,6 +9,7 @@ from msgspec import UNSET
 
 import perdure
 from perdure.access.audit import REJECTED, AuditedRequest
+from perdure.access.authenticator import NEEDS_TLS
 from perdure.access.caller import ANONYMOUS
 from perdure.access.permissions import Permission, PublicAccess
 from perdure.access.sessions import cookie_header, find_sessions
@@ -19,7 +20,12 @@ from perdure.admin.api.http.request_recorder import REJECTIONS
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.problems.problem_types import Severity
 from perdure.admin.problems.problems import problems
-from perdure.core.errors import CredentialsRefused, CrossSiteRequest, PerdureError
+from perdure.core.errors import (
+    CredentialsNeedTls,
+    CredentialsRefused,
+    CrossSiteRequest,
+    PerdureError,
+)
 from perdure.node.config.enums import UiMode
 from perdure.node.config.values import Address
 
@@ -206,6 +212,8 @@ def _own_cookies(context: Context, request: Request) -> dict[str, str]:
 def _identify(context: Context, request: Request, key: str) -> str:
     """Authenticates an API key and returns the caller's name. Failures are audited."""
     try:
+        if request.lacks_tls:
+            raise CredentialsNeedTls(NEEDS_TLS)
         return context.authenticators.admin.identify_key(key).name
     except CredentialsRefused as error:
         note_rejection(context, request, error)

@@ -67,6 +67,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     caller: Caller = ANONYMOUS
     # The client's IP address. Empty if the request came from another node.
     address: str = ""
+    # True if the connection is unfit to carry credentials.
+    lacks_tls: bool = False
     warnings: list[str] = []
 
     def ignore(self, reason: str, **fields: object) -> None:
