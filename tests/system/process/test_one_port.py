@@ -79,7 +79,7 @@ def test_documented_command_needs_no_shell(tmp_path: Path) -> None:
     assert command[:2] == ["perdure", "server"]
     write_program(tmp_path)
     port = free_port()
-    with _instance(tmp_path / "log", port, *command[2:], "--processes", "1", access="open"):
+    with _instance(tmp_path / "log", port, *command[2:], "--processes", "1", access="auto"):
         _wait_until_ready(port)
         assert _get(port, "/Shop/version", "POST")[0] == 401
 
