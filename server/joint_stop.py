@@ -1,7 +1,7 @@
-"""Stops the engine processes of a standalone machine together, with a final snapshot set.
+"""Stops the engine processes of a standalone machine together, and completes their backup.
 
 Each partition exists in only one process. If that process exited early, the others could neither
-finish their calls nor take a set. They therefore wait for each other at barriers in shared memory.
+finish their calls nor back them up. They therefore wait for each other in shared memory.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from perdure.core.structured_logging import logger
 
 log = logger("snapshots")
 
-# Added to ``shutdown-timeout``, so that a slow request can't use up the time for the final set.
-FINAL_SET_MS = ENGINE_STOP_MS // 2
+# Added to ``shutdown-timeout``, so that a slow request can't use up the time for the backup.
+LAST_BACKUP_MS = ENGINE_STOP_MS // 2
 # How long the first process continues to serve the metadata after that deadline.
 LATE_EXIT_MS = ENGINE_STOP_MS // 6
 
@@ -30,7 +30,7 @@ class _Phase(IntEnum):
     RUNNING = 0
     DRAINED = 1  # its ports are closed, and its workers have exited
     READ_ONLY = 2  # its partitions no longer change
-    SAVED = 3  # it has taken the final set, or given up
+    SAVED = 3  # it has completed the backup, or given up
     EXITED = 4
 
 
@@ -38,13 +38,13 @@ class JointStop:
     """The shared state of a stop. Create it before forking, so that every process inherits it.
 
     Args:
-        names: The engine processes. The first stores the metadata and takes the final set.
+        names: The engine processes. The first stores the metadata and completes the backup.
         timeout_ms: The ``shutdown-timeout`` setting.
     """
 
     def __init__(self, names: Sequence[str], timeout_ms: int, clock: Clock) -> None:
         self._names = tuple(names)
-        self._timeout_s = (timeout_ms + FINAL_SET_MS) / 1000
+        self._timeout_s = (timeout_ms + LAST_BACKUP_MS) / 1000
         self._clock = clock
         self._phases = mmap.mmap(-1, len(names))
         # In monotonic time, or 0 until the stop begins.
@@ -69,45 +69,48 @@ class JointStop:
         self,
         name: str,
         make_read_only: Callable[[], Awaitable[None]],
-        take_set: Callable[[], Awaitable[object]] | None,
-    ) -> None:
+        back_up: Callable[[], Awaitable[object]] | None,
+    ) -> bool:
         """Returns once the process ``name``, which has stopped serving, may close its partitions.
 
-        A process that is stopping alone returns immediately. ``take_set`` is None if no final set
-        is needed. If the set can't be saved in time, an error is logged.
+        A process that is stopping alone returns immediately. ``back_up`` is None if no backup is
+        needed. If it doesn't succeed in time, the first process logs an error and returns False.
         """
         if not self.has_begun:
-            return
+            return True
         first, *others = self._names
         async with self._until_deadline():
             self._enter(name, _Phase.DRAINED)
             await self._wait_for(self._names, _Phase.DRAINED)
-            if take_set is not None:
+            if back_up is not None:
                 await make_read_only()
                 self._enter(name, _Phase.READ_ONLY)
                 await self._wait_for(self._names, _Phase.READ_ONLY)
                 if name != first:
                     await self._wait_for([first], _Phase.SAVED)
         if name != first:
-            return
-        if take_set is not None and (reason := await self._save(take_set)):
-            advice = "the backup lacks the latest calls: keep the data directory"
-            log.error("snapshots.final.failed", reason=reason, advice=advice)
+            return True
+        if reason := await self._save(back_up) if back_up is not None else "":
+            advice = "keep the data directory, and start the server again to complete it"
+            missing = "the latest calls"
+            log.error("snapshots.backup.incomplete", missing=missing, reason=reason, advice=advice)
         self._enter(name, _Phase.SAVED)
         async with self._until_deadline(LATE_EXIT_MS):
             await self._wait_for(others, _Phase.EXITED)
+        return not reason
 
-    async def _save(self, take_set: Callable[[], Awaitable[object]]) -> str:
-        """Takes the final set. Returns why that failed, or an empty string."""
-        log.info("snapshots.final.started")
-        reason = "the set wasn't saved in time: check the object store, or raise shutdown-timeout"
+    async def _save(self, back_up: Callable[[], Awaitable[object]]) -> str:
+        """Completes the backup. Returns why that failed, or an empty string."""
+        reason = (
+            "the upload didn't finish in time: check the object store, or raise shutdown-timeout"
+        )
         # The deadline includes the workers' grace period, which may be infinite.
         async with self._until_deadline(), asyncio.timeout(self._timeout_s):
             while True:
                 if absent := [n for n in self._names if self._phase(n) is not _Phase.READ_ONLY]:
                     return f"these engine processes didn't take part: {', '.join(absent)}"
                 try:
-                    await take_set()
+                    await back_up()
                 except PerdureError as error:
                     reason = str(error)
                     if not error.retriable:

@@ -14,8 +14,8 @@ class StopStep(Enum):
     # First, everything that reads the partitions or reports on them.
     SCRUBBER = auto()
     BACKUP = auto()
-    SNAPSHOT_SCHEDULER = auto()
     JOINT_STOP = auto()
+    SNAPSHOT_SCHEDULER = auto()
     ENGINE_PROCESS = auto()
     SCRAPES = auto()
     ADMINISTRATION = auto()

@@ -8,10 +8,10 @@ from tests.simulation.harness.environment.loop import run
 
 from perdure.core.clock import SystemClock
 from perdure.core.errors import ObjectStoreRefused, SnapshotsUnavailable
-from perdure.server.joint_stop import FINAL_SET_MS, LATE_EXIT_MS, JointStop
+from perdure.server.joint_stop import LAST_BACKUP_MS, LATE_EXIT_MS, JointStop
 
 _TIMEOUT_MS = 2_000
-_LIMIT_S = (_TIMEOUT_MS + FINAL_SET_MS + LATE_EXIT_MS) / 1000 + 1
+_LIMIT_S = (_TIMEOUT_MS + LAST_BACKUP_MS + LATE_EXIT_MS) / 1000 + 1
 
 
 class _LoopClock(SystemClock):
@@ -24,11 +24,11 @@ def _stop(*, failures=(), upload_s=1.0, second="slow", grace_s=0.0, has_store=Tr
     events, failures = [], list(failures)
     stop = JointStop("ab", _TIMEOUT_MS, _LoopClock())
 
-    async def take_set() -> None:
+    async def back_up() -> None:
         await asyncio.sleep(upload_s)
         if failures:
             raise failures.pop()
-        events.append("set")
+        events.append("saved")
 
     async def process(name: str, delay_s: float) -> None:
         async def make_read_only() -> None:
@@ -37,7 +37,8 @@ def _stop(*, failures=(), upload_s=1.0, second="slow", grace_s=0.0, has_store=Tr
 
         await asyncio.sleep(delay_s)
         events.append(f"{name} drained")
-        await stop.join(name, make_read_only, take_set if has_store else None)
+        if not await stop.join(name, make_read_only, back_up if has_store else None):
+            events.append(f"{name} failed")
         await asyncio.sleep(delay_s)
         events.append(f"{name} exited")
         stop.mark_exited(name)
@@ -57,11 +58,13 @@ def _stop(*, failures=(), upload_s=1.0, second="slow", grace_s=0.0, has_store=Tr
 
 
 @pytest.mark.parametrize("failures", [(), [SnapshotsUnavailable("busy")] * 2])
-def test_set_is_taken_after_the_last_change_and_before_the_first_exit(failures, caplog) -> None:
+def test_backup_is_completed_after_the_last_change_and_before_the_first_exit(
+    failures, caplog
+) -> None:
     assert ", ".join(_stop(failures=failures)) == (
-        "a drained, b drained, a read-only, b read-only, set, b exited, a exited"
+        "a drained, b drained, a read-only, b read-only, saved, b exited, a exited"
     )
-    assert "snapshots.final.failed" not in caplog.text
+    assert "snapshots.backup.incomplete" not in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -74,16 +77,16 @@ def test_set_is_taken_after_the_last_change_and_before_the_first_exit(failures, 
         {"second": "dead", "grace_s": math.inf},
     ],
 )
-def test_stop_without_a_set_ends_and_logs_an_error(fault, caplog) -> None:
+def test_stop_with_an_incomplete_backup_ends_and_fails(fault, caplog) -> None:
     events = _stop(**fault)
-    assert "set" not in events and events[-1] == "a exited"
-    assert "snapshots.final.failed" in caplog.text
+    assert "saved" not in events and "a failed" in events and events[-1] == "a exited"
+    assert "snapshots.backup.incomplete" in caplog.text
 
 
 def test_first_process_exits_last_without_a_destination() -> None:
     assert _stop(has_store=False) == ["a drained", "b drained", "b exited", "a exited"]
 
 
-def test_process_that_stops_alone_takes_no_set(caplog) -> None:
+def test_process_that_stops_alone_waits_for_nothing(caplog) -> None:
     assert _stop(second="running") == ["a drained", "a exited"]
-    assert "snapshots.final.failed" not in caplog.text
+    assert "snapshots.backup.incomplete" not in caplog.text

@@ -13,7 +13,6 @@ from perdure.cluster.metadata.register_store import Registers, Versioned
 from perdure.cluster.protocol.failure_detector import Role
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
-from perdure.core.structured_logging import logger
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.backup_position import (
     BackupLag,
@@ -27,16 +26,12 @@ from perdure.node.snapshots.continuous.writer_claim import decode_claim
 from perdure.node.snapshots.formats.saved_registers import WRITER_KEY, count_changes, is_change
 from perdure.node.snapshots.sets.messages import BackupNotice, BackupWanted
 
-log = logger("snapshots")
-
 # How often the writer repeats its notice, and every node samples its lag.
 BACKUP_NOTICE_MS = 1_000
 # After this long without a notice, the cluster is assumed to have no writer.
 BACKUP_SILENCE_MS = 5_000
 # Notifications of changed registers may be lost, so they are also read at this interval.
 BACKUP_REGISTERS_READ_MS = 60_000
-# How long a stopping node waits for its calls to be backed up.
-BACKUP_STOP_MS = 5_000
 
 
 class BackupWatch:
@@ -53,6 +48,8 @@ class BackupWatch:
         self.saved: Position | None = None
         # The highest number of a ``WriterClaim`` that this node has heard of.
         self.claim_number = 0
+        # See ``WriterClaim.foreign_set``.
+        self.foreign_set = ""
         self._plane = plane
         self._registers = registers
         self._processors = processors
@@ -120,7 +117,11 @@ class BackupWatch:
         registers = await self._registers.scan("")
         self._hints_read, self._read_at = max(self._hints_read, hints), self._clock.monotonic()
         self._register_changes = max(self._register_changes, count_changes(registers))
-        self.claim_number = max(self.claim_number, decode_claim(registers.get(WRITER_KEY)).number)
+        claim = decode_claim(registers.get(WRITER_KEY))
+        self.claim_number, self.foreign_set = (
+            max(self.claim_number, claim.number),
+            claim.foreign_set,
+        )
         return registers
 
     def broadcast(self, message: BackupNotice | BackupWanted) -> None:
@@ -130,26 +131,14 @@ class BackupWatch:
             if node == transport.me.node or transport.session(node) is not None:
                 transport.send(node, message)
 
-    async def wait_saved(self, is_failing: Callable[[], bool]) -> None:
-        """Waits until the backup has everything acknowledged so far, or logs that it doesn't."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(BACKUP_STOP_MS / 1000):
-                if await self._wait_for(await self._ask_position(), is_failing):
-                    return
-        log.error(
-            "snapshots.backup.incomplete",
-            missing="the latest calls",
-            advice="the remaining nodes will back them up. If you are stopping the whole cluster, "
-            "keep its data directories",
-        )
-
-    async def _ask_position(self) -> Position:
+    async def ask_position(self) -> Position:
         """Returns a current position. Without a quorum, this node's own knowledge has to do."""
         asking = read_applied(self._plane.transport, self._plane.membership.members())
         reported, _ = await asyncio.gather(asking, self._try_reading_registers())
         return self.position(reported)
 
-    async def _wait_for(self, target: Position, is_failing: Callable[[], bool]) -> bool:
+    async def wait_for(self, target: Position, is_failing: Callable[[], bool]) -> bool:
+        """Asks the writer for increments until it has saved ``target``, or ``is_failing``."""
         while not (covers(self.saved, target) or is_failing()):
             self.broadcast(BackupWanted())
             with suppress(TimeoutError):

@@ -16,6 +16,8 @@ from perdure.storage.wal_format import Record
 
 # A follower would otherwise wait indefinitely for a replica that is down.
 RANGE_READ_MS = 10_000
+# A resumed chain's first increment spans a failover, so it may be this many times the usual size.
+CATCH_UP_FACTOR = 4
 
 
 class ChainBroken(Exception):
@@ -27,6 +29,8 @@ async def read_ranges(
     registers: Mapping[str, Versioned],
     after: Sequence[int],
     up_to: Sequence[int],
+    *,
+    is_catching_up: bool = False,
 ) -> list[AppliedRecord]:
     """Returns each partition's records between two LSNs, in order within each partition.
 
@@ -37,7 +41,8 @@ async def read_ranges(
         SnapshotsUnavailable: They can't be read at the moment.
     """
     found: list[AppliedRecord] = []
-    size = 0
+    size, size_max = 0, INCREMENTS_WAITING_BYTES_MAX * (CATCH_UP_FACTOR if is_catching_up else 1)
+    silence = asyncio.timeout(RANGE_READ_MS / 1000)
 
     async def read(partition: int) -> None:
         register, last = registers[partition_key(partition)], up_to[partition]
@@ -50,9 +55,11 @@ async def read_ranges(
             if wanted and wanted[-1].epoch > epoch:
                 raise ChainBroken(f"the log of partition {partition} was closed unsafely")
             size += sum(map(size_of_record, wanted))
-            if size > INCREMENTS_WAITING_BYTES_MAX:
-                raise ChainBroken(f"over {INCREMENTS_WAITING_BYTES_MAX // MIB} MiB are waiting")
+            if size > size_max:
+                raise ChainBroken(f"over {size_max // MIB} MiB are waiting")
             found.extend(wanted)
+            if not silence.expired():
+                silence.reschedule(asyncio.get_running_loop().time() + RANGE_READ_MS / 1000)
             await asyncio.sleep(0)  # Local reads never yield.
 
         follower = Follower(partition, after[partition] + 1, ports)
@@ -60,7 +67,7 @@ async def read_ranges(
         await follower.run(deliver, until=last + 1)
 
     try:
-        async with asyncio.timeout(RANGE_READ_MS / 1000):
+        async with silence:
             await run_together(*(read(p) for p, lsn in enumerate(up_to) if lsn > after[p]))
     except (LogTrimmed, LogDamaged, HistoryForsaken) as error:
         raise ChainBroken(error.message) from error
