@@ -136,20 +136,25 @@ class ClusterSnapshots:
     async def ask_controller(self) -> str | None:
         """Has the controller take a set, so that its chain continues. Returns the set's name.
 
-        Returns None if this node has to take the set itself.
+        Returns None if this node has to take the set itself. That would end another node's chain,
+        so this first waits for a successor if the controller is unreachable.
 
         Raises:
             PerdureError: The controller couldn't take the set.
         """
         plane, transport = self._ports.plane, self._ports.transport
-        seen = view(plane.membership, plane.detector)
-        node = controller(seen) if seen is not None else None
-        if node is None or node == transport.me.node:
-            return None
-        try:
-            return (await transport.request(node, CreateSet(), SNAPSHOT_STORE_MS / 1000)).name
-        except (Unreachable, ResponseLost):
-            return None
+        loop, deadline = asyncio.get_running_loop(), None
+        while deadline is None or loop.time() < deadline:
+            seen = view(plane.membership, plane.detector)
+            node = controller(seen) if seen is not None else None
+            if node is None or node == transport.me.node:
+                break
+            try:
+                return (await transport.request(node, CreateSet(), SNAPSHOT_STORE_MS / 1000)).name
+            except (Unreachable, ResponseLost):
+                deadline = deadline or loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000
+            await asyncio.sleep(SNAPSHOT_LEADER_RETRY_MS / 1000)
+        return None
 
     async def take(
         self, pinned: frozenset[str], cut: Callable[[Freeze], Awaitable[T]]

@@ -12,7 +12,6 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 
-from tests.simulation.harness.cluster.backed_up_cluster import BackedUpCluster
 from tests.simulation.harness.cluster.cluster_faults import (
     DARK,
     PLAIN,
@@ -21,6 +20,7 @@ from tests.simulation.harness.cluster.cluster_faults import (
     Fault,
     draw_plan,
 )
+from tests.simulation.harness.cluster.copied_cluster import CopyingCluster
 from tests.simulation.harness.cluster.permanent_faults import KINDS, ZONE_KINDS
 from tests.simulation.harness.cluster.simulated_cluster import (
     FIVE,
@@ -163,7 +163,7 @@ def run_seed(setting: Setting, omissions: Omissions | None = None, schedule: int
         kind = setting.permanent_fault
         make_world = partial(DegradedCluster, kind=kind) if kind else SimulatedCluster
         if setting.has_backup:
-            make_world = BackedUpCluster
+            make_world = CopyingCluster
         world = make_world(
             loop, setting.seed, setting.shape, setting.kinds, setting.faults, omissions
         )

@@ -37,6 +37,7 @@ class RestoreMonitor:
     def __init__(self, bucket: SimBucket, found: list[Violation]) -> None:
         self.increments: dict[str, Increment] = {}  # those that exist, by key
         self.checked = 0
+        self.restorable = (0,) * PARTITIONS  # the LSNs that a restore would reach
         self._bucket = bucket
         self._store = SimObjectStore(SimBucket(objects=bucket.objects), random.Random(1))
         self._found = found
@@ -58,7 +59,7 @@ class RestoreMonitor:
             self._records.add(AppliedRecord(number, lsn, epoch, record.created_at_ms, *content))
             if processor.leader is not None and processor.leader.is_leading:
                 self._now[number] = max(self._now[number], (epoch, lsn))
-                self._moments.add(tuple(lsn for _, lsn in self._now))
+                self._moments.add(self.applied)
 
         def on_notice(watch, message) -> None:
             notice(watch, message)
@@ -77,6 +78,11 @@ class RestoreMonitor:
             patch.object(self._bucket, "on_change", on_object),
         ):
             yield
+
+    @property
+    def applied(self) -> tuple[int, ...]:
+        """The LSNs that the latest leaders have applied."""
+        return tuple(lsn for _, lsn in self._now)
 
     def read(self) -> tuple[Backup, list[Increment]]:
         """Returns what a restore would read now."""
@@ -109,7 +115,7 @@ class RestoreMonitor:
     def _check_restore(self) -> None:
         backup, increments = self.read()
         reached, _ = trace(backup.document, increments)
-        lsns = tuple(member.snapshot.lsn for member in reached.members)
+        lsns = self.restorable = tuple(member.snapshot.lsn for member in reached.members)
         if lsns not in self._moments:
             raise Violation(f"one-moment: the cluster was never at {lsns}")
         closes = backup.generation.unsafe_closes
