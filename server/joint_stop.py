@@ -91,9 +91,8 @@ class JointStop:
         if name != first:
             return True
         if reason := await self._save(back_up) if back_up is not None else "":
-            advice = "keep the data directory, and start the server again to complete it"
-            missing = "the latest calls"
-            log.error("snapshots.backup.incomplete", missing=missing, reason=reason, advice=advice)
+            advice = f"{reason}. Keep the data directory, and start the server again to back it up"
+            log.error("snapshots.backup.incomplete", missing="the latest calls", advice=advice)
         self._enter(name, _Phase.SAVED)
         async with self._until_deadline(LATE_EXIT_MS):
             await self._wait_for(others, _Phase.EXITED)
