@@ -18,6 +18,7 @@ FEATURES: dict[int, tuple[str, ...]] = {
         "pauses for old idempotency keys",
         "the refusal of late answers",
         "overlap policies for reruns",
+        "backups without Kafka and database passwords",
     )
 }
 """The user-facing names of the features that wait for this release's apply version."""

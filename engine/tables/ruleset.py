@@ -128,7 +128,7 @@ class Webhook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag
 class Connection(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="connection"):
     """An external system that subscriptions read from, such as a Kafka cluster."""
 
-    # The client's configuration. Values may be references to secrets.
+    # The client's configuration. A secret is a reference, or is encrypted (``sealed_secrets.py``).
     properties: dict[str, str]
     created_at_ms: int = 0
 

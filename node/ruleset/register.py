@@ -44,7 +44,8 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     # Incremented by every change. A partition adopts only versions newer than its own.
     version: int = 0
-    # A random key shared by all nodes. It isn't copied to the partitions.
+    # A random key shared by all nodes. It isn't copied to the partitions, so no backup has it.
+    # The passwords of connections and subscriptions are encrypted with it.
     signing_key: bytes = b""
     # Keyed by pattern.
     rules: dict[str, Rule] = {}

@@ -37,6 +37,8 @@ class RuleStore(WatchedRegister[Ruleset]):
         self._registers = CompressedRegisters(metadata)
         # Applied after every edit, to add the limits that are declared in code.
         self.add_defaults: Callable[[Ruleset], Ruleset] = lambda ruleset: ruleset
+        # Also applied after every edit, so that no password reaches a partition in plain text.
+        self.seal_secrets: Callable[[Ruleset], Ruleset] = lambda ruleset: ruleset
         self.ruleset = Ruleset()
 
     async def open(self, entropy: Entropy) -> None:
@@ -65,7 +67,7 @@ class RuleStore(WatchedRegister[Ruleset]):
 
         def change(known: Ruleset | None) -> Ruleset | None:
             known = known or Ruleset()
-            updated = self.add_defaults(edit(known))
+            updated = self.seal_secrets(self.add_defaults(edit(known)))
             if updated == known:
                 return None
             return msgspec.structs.replace(updated, version=known.version + 1)

@@ -14,6 +14,7 @@ from perdure.core.limits import CONNECTIONS_MAX, SUBSCRIPTIONS_MAX
 from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources.outbox_rows import covers, find_overlaps, find_predecessors
+from perdure.node.sources.restored_secrets import find_waiting, supply_secrets
 from perdure.node.sources.settings import split_source
 
 _COMMANDS = {"cluster": "perdure kafka-clusters create", "database": "perdure databases put"}
@@ -82,6 +83,8 @@ def subscriptions_to(ruleset: Ruleset, address: str) -> dict[str, Subscription]:
 def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> Ruleset:
     """Adds a subscription, stamping it with the ruleset's next version.
 
+    If the subscription exists but has lost its secrets in a restore, it receives the new ones.
+
     Raises:
         BadRequest: The subscription's connection doesn't exist.
         Conflict: The ID is taken, or another subscription reads the same outbox rows.
@@ -94,6 +97,9 @@ def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> R
             f"`{_COMMANDS[kind_of(address)]}`"
         )
     if (known := ruleset.subscriptions.get(id)) is not None:
+        options = subscription.options
+        if id in find_waiting(ruleset, subscription.source, subscription.sink, options):
+            return _changed(ruleset, id, supply_secrets(known, options, ruleset.signing_key))
         state = "is still being removed" if known.is_removed else "already exists"
         raise Conflict(f"subscription {id} {state}")
     overlaps = find_overlaps(ruleset, id, subscription)

@@ -40,6 +40,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.sources.consumer_ports import ChangeRules, ReadingPorts
 from perdure.node.sources.interface import OpenSource, SourceClient, SourceUnavailable
+from perdure.node.sources.restored_secrets import with_secrets
 from perdure.node.sources.settings import split_source
 from perdure.node.sources.statistics import (
     SourceCounters,
@@ -78,10 +79,12 @@ class SourceReaders:
         catalogue: Callable[[], Catalogue],
         open_source: OpenSource,
         change_rules: ChangeRules | None = None,
+        signing_key: Callable[[], bytes] = bytes,
     ) -> None:
         self.partition_count = partition_count
         self.counters = SourceCounters()
         self.open_source = open_source
+        self.signing_key = signing_key
         self._change_rules = change_rules
         self._clock = clock
         self._entropy = entropy
@@ -307,9 +310,9 @@ class SubscriptionReader:
             while True:
                 try:
                     if self._client is None:
-                        self._client = self._readers.open_source(
-                            self._id, self.wanted.subscription, self.wanted.connection
-                        )
+                        wanted, key = self.wanted, self._readers.signing_key()
+                        settings = with_secrets(wanted.subscription, wanted.connection, key)
+                        self._client = self._readers.open_source(self._id, *settings)
                     self._source_partitions = await self._client.parts()
                     self._problem = ""
                 except (SourceUnavailable, PerdureError) as error:

@@ -138,7 +138,7 @@ def check_options(options: Mapping[str, str]) -> None:
             )
         if value == REDACTED:
             raise BadRequest(f"{name}: {REDACTED} is a placeholder: provide the actual secret")
-        if value.startswith(_SECRET_PREFIXES) and is_secret(name):
+        if is_reference(value) and is_secret(name):
             try:
                 check_reference(value)
             except ValueError as error:
@@ -171,6 +171,11 @@ def is_secret(name: str) -> bool:
     return any(each in lower for each in _SECRETS)
 
 
+def is_reference(value: str) -> bool:
+    """Returns whether a secret is given by its location, as ``env:NAME`` or ``file:/path``."""
+    return value.startswith(_SECRET_PREFIXES)
+
+
 def redirects(options: Mapping[str, str]) -> bool:
     """Returns whether ``options`` could change where or how a subscription connects.
 
@@ -198,7 +203,7 @@ def revealed(options: Mapping[str, str]) -> dict[str, str]:
     for name, value in options.items():
         if name.startswith(OWN_PREFIX):
             continue
-        if value.startswith(_SECRET_PREFIXES) and is_secret(name):
+        if is_reference(value) and is_secret(name):
             try:
                 value = read_secret(value).reveal()
             except ValueError as error:

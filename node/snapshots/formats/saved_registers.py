@@ -36,7 +36,7 @@ LEFT_OUT = {
     "access-file/": "each node publishes the digest of its access file",
     "audit/": "its nodes begin new audit logs",
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",
-    ruleset.KEY: "it has a secret, and the partitions' tables have the rules",
+    ruleset.KEY: "it has the key to sources' passwords, and the tables have the rules",
 }
 """The registers that are excluded from sets, and why. A trailing ``/`` matches a prefix."""
 
