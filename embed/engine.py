@@ -6,7 +6,7 @@ tune the garbage collector.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from os import PathLike
 from pathlib import Path
 from socket import socket
@@ -19,7 +19,7 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core.errors import DataDirectoryLocked
 from perdure.core.processes.own_server import set_own_server
 from perdure.embed.embedded_node import URL, EmbeddedNode
-from perdure.embed.environment import check_environment
+from perdure.embed.environment import check_environment, with_recorded_credentials
 from perdure.embed.thread_runner import ThreadRunner
 from perdure.node.config.model import AdminConfig, Config, IngressConfig
 from perdure.node.config.modes import Risk
@@ -71,6 +71,8 @@ class Embedded(Client):
             To create one with ``perdure auth create``, also pass ``admin="127.0.0.1:9070"``.
         admin: An address for the admin API, which the command line needs. By default, no port is
             opened.
+        recorded_credentials: The credential headers that handlers need to read, such as
+            ``["authorization"]``. They are stored in the data directory. By default, none are.
         on_failure: An optional callback that receives the exception if the engine fails, for
             example because of a disk error. After a failure, calls raise ``Unreachable``.
 
@@ -88,6 +90,7 @@ class Embedded(Client):
         *services: Any,
         ingress: str | None = None,
         admin: str | None = None,
+        recorded_credentials: Sequence[str] = (),
         on_failure: Callable[[BaseException], None] | None = None,
     ) -> None:
         app = services[0] if services and isinstance(services[0], App) else App(*services)
@@ -98,8 +101,11 @@ class Embedded(Client):
         app._remember_sources()
         self._endpoint = Endpoint(app)
         self._endpoint.is_worker = self._endpoint.is_embedded = True
+        config = self._configure(folder, ingress, admin)
+        if recorded_credentials:
+            config = with_recorded_credentials(config, recorded_credentials)
         self._engine = EmbeddedNode(
-            replace(self._configure(folder, ingress, admin), shutdown_timeout_ms=_CALLS_END_MS),
+            replace(config, shutdown_timeout_ms=_CALLS_END_MS),
             InProcessServer(self._endpoint, self._endpoint.on_head),
             enabled,
             HostProcess(

@@ -1,9 +1,14 @@
-"""Warns about settings in environment variables, which an embedded engine ignores."""
+"""The server's settings in an embedded engine, which ignores those in environment variables."""
 
 import os
+from collections.abc import Sequence
+
+from msgspec.structs import replace
 
 from perdure.core.variables import find_node_variables
+from perdure.node.config.model import Config
 from perdure.node.config.modes import Mode, Risk
+from perdure.node.config.value_types import HEADER_NAMES
 from perdure.sdk.own_log import log as _log
 
 
@@ -25,3 +30,9 @@ def check_environment(exposure: Risk) -> None:
     loaded = load(environment=environment, is_lenient=True)
     for notice in check_ignored(loaded, Mode.EMBEDDED, exposure):
         _log.warning("%s", notice)
+
+
+def with_recorded_credentials(config: Config, names: str | Sequence[str]) -> Config:
+    """Returns ``config`` with ``ingress.recorded-credentials`` set."""
+    parsed = HEADER_NAMES.parse(names if isinstance(names, str) else list(names))
+    return replace(config, ingress=replace(config.ingress, recorded_credentials=parsed))

@@ -140,8 +140,6 @@ class MaintenanceResults(msgspec.Struct, frozen=True):
     access_files: dict[str, bytes] = {}
     # Request counts for addresses that keep sending invalid credentials.
     refused: dict[str, int] = {}
-    # The names of headers that may contain credentials and were recorded in journals.
-    recorded_credentials: tuple[str, ...] = ()
     # Findings about the programs whose workers connect to this node.
     handlers: HandlerFindings = HandlerFindings()
     # Failures by component. See ``component_problems``.

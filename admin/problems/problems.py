@@ -160,8 +160,8 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
 def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
     """Yields security notes about the node called ``name``.
 
-    They cover clients that send invalid credentials, recorded request headers that may contain
-    credentials, and ports that accept remote requests without authentication.
+    They cover clients that send invalid credentials, and ports that accept remote requests without
+    authentication.
     """
     for address, times in status.findings.refused.items():
         yield Problem(
@@ -169,13 +169,6 @@ def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
             f"{address} has sent {times} requests with invalid credentials to {name}",
             "if it is one of your clients, give it a new API key; see `perdure auth status` for "
             "details",
-        )
-    if names := status.findings.recorded_credentials:
-        yield Problem(
-            Severity.NOTE,
-            f"request headers that may contain credentials were recorded on {name}: "
-            f"{list_names(names)}",
-            "if no handler needs them, add them to ingress.headers-not-recorded",
         )
     for port in status.findings.exposed_ports:
         yield Problem(

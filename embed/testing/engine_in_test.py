@@ -2,6 +2,7 @@
 
 import asyncio
 import heapq
+import os
 import random
 import sys
 from collections import Counter
@@ -14,6 +15,7 @@ from perdure.core.errors import NotFound
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.limits import MIB
 from perdure.embed.embedded_node import EmbeddedNode
+from perdure.embed.environment import with_recorded_credentials
 from perdure.embed.testing.errors import Stuck
 from perdure.embed.testing.outside_waits import RunId, Wait, describe_waits, find_outside_waits
 from perdure.embed.testing.service_link import ServiceLink
@@ -52,6 +54,8 @@ _IsEndless = Callable[[InvocationId, int], bool]
 
 _ATTEMPTS = 5
 _NEVER_MS = 2**42
+# The only setting that decides whether a handler works at all, so tests need it too.
+_RECORDED_CREDENTIALS = "PERDURE_INGRESS__RECORDED_CREDENTIALS"
 _CONFIG = Config(
     shutdown_timeout_ms=0,
     retention=RetentionConfig(journal_ms=_NEVER_MS, idempotency_ms=_NEVER_MS, failures_ms=0),
@@ -117,8 +121,9 @@ class EngineInTest:
             wal_sizes=_WAL_SIZES,
             on_unretained=self._keep_result,
         )
+        config = with_recorded_credentials(_CONFIG, os.environ.get(_RECORDED_CREDENTIALS, ""))
         node = EmbeddedNode(
-            _CONFIG, link, host_process=parts, has_schedules=self.has_schedules, allows_private=True
+            config, link, host_process=parts, has_schedules=self.has_schedules, allows_private=True
         )
         await node.start(has_new_services=not self.is_open)
         for local in node.node.partitions:

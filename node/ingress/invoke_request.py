@@ -6,6 +6,7 @@ part of the public interface.
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from itertools import compress
 from typing import Protocol
 from urllib.parse import parse_qsl
 
@@ -187,7 +188,7 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     path = normalize(target)
     if not path.isascii():
         path = decode_text(path.encode("latin-1"))
-    return (PATH_HEADER, path), *[each for each in fields.items() if _is_forwarded(each[0])]
+    return (PATH_HEADER, path), *compress(fields.items(), map(_is_forwarded, fields))
 
 
 def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

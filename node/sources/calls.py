@@ -29,6 +29,7 @@ from perdure.node.sources.interface import SourceRecord
 from perdure.node.sources.outbox_records import UNREADABLE_HEADERS, read_send
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.proto.outbox import RESERVED_PREFIXES, SendOptions
+from perdure.proto.withheld_headers import withhold
 from perdure.proto.workflow_keys import describe_empty_key
 
 # Larger records are parked without their value, provided that the source retains a copy.
@@ -157,6 +158,8 @@ class RecordCalls:
         completion_ms, journal_ms, failure_ms = callee.route.effective.retention(
             handler_kind(kind), is_keyed
         )
+        if headers:
+            headers = withhold(headers, callee.route.withheld_headers)
         input = input_entry([(SUBSCRIPTION_HEADER, self._id), *headers], record.value or b"")
         if len(input) > MESSAGE_BYTES_MAX:
             raise ValueError(

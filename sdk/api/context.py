@@ -43,7 +43,8 @@ class Info(msgspec.Struct, frozen=True):
     Attributes:
         id: The ID of the invocation.
         key: The key of the object or workflow, or an empty string in a service.
-        headers: The headers of the call that started the invocation.
+        headers: The headers of the call that started the invocation. Reading a credential that
+            wasn't recorded, such as ``cookie``, raises ``TerminalError``.
         retries: The number of failed attempts since the invocation last made progress. It differs
             between replays, so don't branch on it.
     """

@@ -33,7 +33,7 @@ class Attempt:
         handler: The name of the handler.
         key: The key of the object or workflow, or an empty string in a service.
         step: The name of the step, or an empty string in handler middleware.
-        headers: The headers of the call that started the invocation.
+        headers: The headers of the call that started the invocation, as in ``invocation()``.
         is_replay: Whether the invocation has already done some work, either in earlier attempts or
             before ``continue_as_new``. Always False in step middleware.
         outcome: None before the ``yield``. Afterwards it is ``"succeeded"``, ``"failed"``,

@@ -242,11 +242,6 @@ def test_healthy_cluster_has_no_problems() -> None:
             "10.0.0.7 has sent 120 requests with invalid credentials to node-1",
         ),
         (
-            cluster(findings=MaintenanceResults(recorded_credentials=("authorization", "cookie"))),
-            2,
-            "may contain credentials were recorded on node-1: authorization, cookie",
-        ),
-        (
             cluster(
                 findings=MaintenanceResults(
                     handlers=HandlerFindings(

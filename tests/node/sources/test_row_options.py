@@ -41,11 +41,14 @@ def record_of(headers, created_us=1000):
     return read_row(Row(1, created_us, None, '"/wA="', column))
 
 
-def make(record, source="postgres://main/perdure_outbox"):
+def make(record, source="postgres://main/perdure_outbox", withheld=frozenset()):
     subscription = Subscription(
         source=source, sink="service://Worker/go", options={}, created=1, version=1, created_at_ms=0
     )
     callee = find_callee(make_catalogue(), "Worker", "go")
+    callee = msgspec.structs.replace(
+        callee, route=msgspec.structs.replace(callee.route, withheld_headers=withheld)
+    )
     calls = RecordCalls("sub_1", subscription, "0", SystemClock(), SystemEntropy())
     return calls.make(callee, record, 0)
 
@@ -61,6 +64,12 @@ def test_only_option_headers_take_effect():
     assert (call.labels, call.deadline_ms) == ((("order", "7"),), 4_102_444_800_000)
     assert call.flow is None
     assert call.coalescing.on_conflict
+
+
+@pytest.mark.parametrize("source", ["postgres://main/perdure_outbox", "kafka://main/orders"])
+def test_credentials_are_withheld(source):
+    call = make(record_of({"Cookie": "a=1"}), source, frozenset({"cookie"}))
+    assert headers_of(call) == {"restate.subscription.id": "sub_1", "x-perdure-withheld": "cookie"}
 
 
 def test_kafka_records_have_no_options():
