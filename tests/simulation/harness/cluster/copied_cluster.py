@@ -12,7 +12,7 @@ from tests.simulation.harness.cluster.cluster_snapshots import Known, RestoredWo
 from tests.simulation.harness.cluster.restore_monitor import RestoreMonitor
 from tests.simulation.harness.environment.disk import SimDisk
 from tests.simulation.harness.environment.object_store import SimBucket
-from tests.simulation.harness.node.simulated_node import PARTITIONS, Violation
+from tests.simulation.harness.node.simulated_node import CAPACITY, PARTITIONS, Violation
 
 from perdure.cluster.control.membership import PARTITIONS_PREFIX
 from perdure.cluster.metadata.register_store import Versioned
@@ -57,7 +57,7 @@ class CopiedCluster(BackedUpCluster):
         copies, cas = self._copies, self.registers.cas
         self.registers.values.update(copies.registers)
         for machine, disk, contents in zip(self.machines, copies.disks, copies.tables, strict=True):
-            machine.disk = disk
+            machine.disk, disk.capacity = disk, CAPACITY  # It may have been copied while full.
             for tables, content in zip(machine.tables, contents, strict=True):
                 is_lost = self.loses_tables and machine is self.machines[-1]
                 tables.disk, tables.committed = disk, {} if is_lost else content
