@@ -463,7 +463,7 @@ def test_restore_warns_of_a_run_that_never_reached_the_backup(world, interval_ms
     assert "can't be restored" in restored.warnings[0]
 
 
-def test_restore_of_a_time_before_a_crash_warns_if_the_next_run_uploaded_its_work(world):
+def test_restore_of_a_time_before_a_crash_has_the_work_that_the_next_run_uploaded(world):
     world.begin()
     with world.node() as node:
         node.wait()
@@ -474,11 +474,27 @@ def test_restore_of_a_time_before_a_crash_warns_if_the_next_run_uploaded_its_wor
         node.wait()
         after_ms = node.process.clock.now_ms()
     world.destination.orphans.clear()
+    unsaved = set(world.marks)
     _work_and_check(world)
-    for until_ms, has_gap in ((before_ms, False), (after_ms, True)):
+    for until_ms, marks in ((before_ms, saved), (after_ms, unsaved)):
         restored = world.restore(restore_until=until_ms, restore_discard=_newest(world).name)
-        assert restored.marks == saved
-        assert any("has a gap" in each for each in restored.warnings) == has_gap
+        assert (restored.marks, restored.warnings[1:]) == (marks, [])
+
+
+def test_restore_of_a_time_within_an_outage_has_every_earlier_call(world):
+    world.begin()
+    expected = {}
+    with world.node() as node:
+        node.wait()
+        node.store.hang = LOG_PREFIX, node.process.loop.time() + 15
+        for _ in range(4):
+            node.work()
+            expected[node.process.clock.now_ms()] = set(world.marks)
+            node.wait(2)
+        node.wait(20)
+    for until_ms, marks in expected.items():
+        restored = world.restore(restore_until=until_ms, restore_discard=_newest(world).name)
+        assert (restored.marks, restored.warnings[1:]) == (marks, [])
 
 
 def test_stale_listing_that_ends_at_a_stop_does_not_hide_the_next_run(world):

@@ -1,7 +1,7 @@
 """Point-in-time restore: finds the last state that was saved by a given time.
 
-That state is the newest set from before the time, plus the increments that had closed by then. An
-older state never stands in for one that has been deleted. These functions do blocking I/O.
+That state is the newest set from before the time, plus the changes that had been made by then.
+An older state never stands in for one that has been deleted. These functions do blocking I/O.
 """
 
 from itertools import zip_longest
@@ -69,16 +69,18 @@ def select_backup(destination: ObjectStore, name: str | None, until_ms: int | No
 
 
 def list_periods(destination: ObjectStore, generation: Generation) -> list[Period]:
-    """Returns the periods that a generation retains, oldest first, without verifying them."""
+    """Returns the periods that a generation has in full, oldest first, without verifying them."""
     store = open_folder(destination, generation.folder)
     sets = _read_sets(store, generation, [])
     periods: list[Period] = []
     for document, following in zip_longest(sets, sets[1:]):
         first_ms = document.state_ms
-        if following is not None:
-            last_ms = _retained_until(store, document, following)
-        else:
+        if following is None:
             last_ms = _last_state_ms(store, document)
+        else:
+            last_ms = _retained_until(store, document, following)
+            if last_ms > first_ms and not _leads_to(store, document, following):
+                last_ms = min(last_ms, _last_state_ms(store, document))
         if periods and first_ms <= periods[-1].last_ms + 1:
             first_ms = periods.pop().first_ms
         periods.append(Period(first_ms, last_ms))
@@ -106,6 +108,14 @@ def _open_tail_until(backup: Backup, following: SnapshotSet | None, until_ms: in
         tail.check_newest()
     tail.stop_at(until_ms, following)
     return tail
+
+
+def _leads_to(store: ObjectStore, document: SnapshotSet, following: SnapshotSet) -> bool:
+    """Returns whether a set's increments reach the next set, so that nothing lies in between."""
+    start, end = document.log, following.log
+    if start is None or end is None or start.chain != end.chain:
+        return False
+    return start == end or has_increment(store, replace(end, number=end.number - 1))
 
 
 def _retained_until(store: ObjectStore, document: SnapshotSet, following: SnapshotSet) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from io import SEEK_END
+from itertools import takewhile
 from threading import Lock
 from typing import IO
 
@@ -26,6 +27,8 @@ from perdure.storage.object_store import ObjectStore
 
 class RestoredTail:
     """The first ``count`` increments after a set, which all of a node's replicas share.
+
+    A restore to a time may have used only a part of the last one, so ``replay`` takes an LSN.
 
     They are downloaded on first use, and sorted by partition into the temporary file that
     ``open_file`` returns. The file is closed once no download refers to this object.
@@ -49,9 +52,9 @@ class RestoredTail:
         self._lock = Lock()
 
     def replay(
-        self, partition: int, on_progress: Callable[[], None], tables: KeyValueStore
+        self, partition: int, lsn: int, on_progress: Callable[[], None], tables: KeyValueStore
     ) -> None:
-        """Applies a partition's records to ``tables``, which come from the set.
+        """Applies a partition's records up to ``lsn`` to ``tables``, which come from the set.
 
         Raises:
             PerdureError: The increments can't be read or applied.
@@ -68,7 +71,9 @@ class RestoredTail:
 
             store = PartitionStore(tables, bytes.fromhex(self._document.fingerprint), partition)
             records = (each for batch in self._batches[partition] for each in read(*batch))
-            replay_partition(self._document, partition, records, store)
+            replay_partition(
+                self._document, partition, takewhile(lambda r: r.lsn <= lsn, records), store
+            )
 
     def _download(self, on_progress: Callable[[], None]) -> IO[bytes]:
         self._batches.clear()

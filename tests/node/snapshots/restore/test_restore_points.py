@@ -3,11 +3,14 @@
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import astuple, replace
 from tests.support.snapshot_generations import SECOND, restored, save_set
-from tests.support.snapshot_tails import CHAIN, LATER_CHAIN, Chain
+from tests.support.snapshot_tails import CHAIN, LATER_CHAIN, Chain, counter_record
 
 from perdure.core.errors import SnapshotDamaged, SnapshotNotFound
+from perdure.core.timestamps import format_time
+from perdure.node.registry.model import Deployment, Registry
 from perdure.node.snapshots.destination.generations import read_generations
 from perdure.node.snapshots.formats.increment_format import increment_key
 from perdure.node.snapshots.formats.snapshot_files import put_set
@@ -17,6 +20,7 @@ from perdure.node.snapshots.formats.snapshot_format import (
     SetMember,
     set_key,
 )
+from perdure.node.snapshots.restore.restore_loss import describe_gaps
 from perdure.node.snapshots.restore.restore_points import list_periods, select_backup
 from perdure.storage.object_store import DirectoryStore
 
@@ -83,10 +87,10 @@ def test_pin_does_not_stand_in_for_deleted_states(chain: Chain, successor: str) 
     assert periods(chain)[0] == (7, 7)
 
 
-def test_downtime_can_be_restored_but_replaced_sets_cannot(chain: Chain) -> None:
+def test_gap_is_not_listed_and_replaced_sets_cannot_be_restored(chain: Chain) -> None:
     add_set(chain, 9000, (LATER_CHAIN, 0), series_ms=7000)
     assert (reached(chain, 6000), reached(chain, 8000)) == (5000, None)
-    assert periods(chain) == [(7, 6999), (9000, 9000)]
+    assert periods(chain) == [(7, 5000), (9000, 9000)]
     assert select_backup(chain.store, None, 6000).tail.may_lack_changes
     assert not select_backup(chain.store, None, 4500).tail.may_lack_changes
 
@@ -109,3 +113,33 @@ def test_set_selects_the_generation(chain: Chain) -> None:
     assert [reached(chain, time) for time in (4500, 7000, 9000)] == [4000, None, 8000]
     assert reached(chain, 9000, chain.document.name) == 5000
     assert reached(chain, 4500, newer.name) is None
+
+
+@pytest.mark.parametrize(("end", "expected"), [(6, [(7, 9000)]), (7, [(7, 5000), (9000, 9000)])])
+def test_period_ends_where_increments_do_not_reach_the_next_set(chain, end, expected) -> None:
+    add_set(chain, 9000, (CHAIN, end))
+    assert periods(chain) == expected
+
+
+def test_late_increment_is_restored_up_to_the_time(chain: Chain) -> None:
+    records = tuple(map(counter_record, (6, 7, 8)))
+    chain.append(records=records, closed_ms=20_000)
+    assert [reached(chain, time) for time in (5999, 6000, 7999, 9000)] == [5000, 6000, 7000, 8000]
+    *_, part = select_backup(chain.store, None, 7999).tail.read()
+    assert (part.records, part.rest) == (records[:2], records[2:])
+
+
+@pytest.mark.parametrize(("deployed_ms", "registers_ms"), [(7000, 20_000), (7001, 5000)])
+def test_late_registers_are_restored_only_for_an_earlier_deployment(
+    chain: Chain, deployed_ms: int, registers_ms: int
+) -> None:
+    deployment = Deployment("dp", "http://a", "HTTP/2.0", True, 1, 1, deployed_ms, {})
+    registers = msgpack.encode(Registry({"dp": deployment})), {}
+    chain.length = 4
+    chain.append(registers=(msgpack.encode(Registry()), {}))
+    chain.append(registers=registers, closed_ms=20_000)
+    backup = select_backup(chain.store, None, 7000)
+    *_, part = backup.tail.read()
+    assert part.registers == (registers if deployed_ms == 7000 else None)
+    (warning,) = describe_gaps(backup, backup.tail)
+    assert format_time(registers_ms) in warning

@@ -6,7 +6,7 @@ positions say nothing once two copies of a disk have diverged.
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
@@ -21,7 +21,11 @@ from perdure.node.snapshots.destination.generations import (
     open_folder,
     read_generations,
 )
-from perdure.node.snapshots.formats.increment_format import decode_increment, increment_key
+from perdure.node.snapshots.formats.increment_format import (
+    Increment,
+    decode_increment,
+    increment_key,
+)
 from perdure.node.snapshots.formats.snapshot_files import get_image, read_usable_manifest
 from perdure.node.snapshots.formats.snapshot_format import ChainPosition, SnapshotSet
 
@@ -87,13 +91,20 @@ class Catalog:
             position = ChainPosition(document.log.chain, number)
             if (stored := store.get(increment_key(position))) is None:
                 break
-            marks |= find_marks([zstandard.decompress(stored.content)])
             increment = decode_increment(stored.content, position, fingerprint)
+            self.points[fingerprint].update(_points_within(increment, marks))
+            marks |= find_marks([zstandard.decompress(stored.content)])
             points.append(Point(increment.closed_ms, marks))
         self.points[fingerprint].update(points)
         if any(point.time_ms < document.state_ms for point in points):
             self.clock_set_back.add(fingerprint)
         return Entry(generation, document, points)
+
+
+def _points_within(increment: Increment, marks: frozenset[str]) -> Iterator[Point]:
+    for record in sorted(increment.records, key=lambda each: each.created_ms):
+        marks |= find_marks([record.payload])
+        yield Point(record.created_ms, marks)
 
 
 def find_marks(contents: Iterable[bytes]) -> frozenset[str]:

@@ -3,7 +3,7 @@
 import random
 import shutil
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import count, takewhile
 from operator import ge
@@ -23,20 +23,28 @@ from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.node.config.model import Config
 from perdure.node.runtime import snapshot_setup
 from perdure.node.snapshots.destination.takeover import Takeover
+from perdure.node.snapshots.formats import increment_part
 from perdure.node.snapshots.formats.increment_format import (
     LOG_PREFIX,
+    AppliedRecord,
+    Increment,
     decode_increment,
     increment_key,
 )
+from perdure.node.snapshots.formats.increment_part import split_records
 from perdure.node.snapshots.formats.saved_registers import TAKEOVER_KEY, registers_to_save
 from perdure.node.snapshots.formats.snapshot_files import list_sets
 from perdure.node.snapshots.formats.snapshot_format import ChainPosition, set_key
+from perdure.node.snapshots.restore.founder_cut import with_consistent_end
+from perdure.node.snapshots.restore.log_replay import trace
 from perdure.node.snapshots.restore.restore import Backup, find_backup
+from perdure.node.snapshots.restore.restore_points import select_backup
 from perdure.server import first_start
 from perdure.storage.data_directory import PARTITIONS_FOLDER, open_disk
 from perdure.storage.lmdb_files import read_rows
 from perdure.storage.object_store import ListedObject
 
+Records = tuple[AppliedRecord, ...]
 Tables = list[dict[bytes, bytes]]
 
 
@@ -88,11 +96,17 @@ class Drills:
                 self._race_with_node(sample.objects, later, restored)
             case _:
                 self._compare_sets(sample.objects, backup)
+        if tail and self.dice.random() < 0.3:
+            self._rewind(sample.objects, backup, [_read(backup, each) for each in tail])
         return restored
 
-    def restore(self, store: SimObjectStore, discard: str | None = None) -> Restored:
+    def restore(
+        self, store: SimObjectStore, discard: str | None = None, until_ms: int | None = None
+    ) -> Restored:
         url, folder = self.config.snapshots.destination, self.config.base_dir
-        cluster = replace(self.config.cluster, restore_from=url, restore_discard=discard)
+        cluster = replace(
+            self.config.cluster, restore_from=url, restore_discard=discard, restore_until=until_ms
+        )
         shutil.rmtree(folder, ignore_errors=True)
         with patch.object(snapshot_setup, "_open_destination", lambda *_: store):
             first_start._restore(replace(self.config, cluster=cluster), lambda _: None)
@@ -101,6 +115,8 @@ class Drills:
         registers = FileMetadata(open_disk(folder)).current()
         source = msgspec.msgpack.decode(registers[TAKEOVER_KEY].value, type=Takeover).source
         lsns, tables = read_tables(folder)
+        recorded = tuple(member.snapshot.lsn for member in source.members)
+        require(recorded == lsns, "exact-restore", f"the takeover has {recorded}, not {lsns}")
         return Restored(State(source.fingerprint, lsns, registers_to_save(registers)), tables)
 
     def _check_promises(self, sample: Sample, moment: int, lsns: tuple[int, ...]) -> None:
@@ -145,6 +161,45 @@ class Drills:
             return
         is_whole = self.history.locate(state) >= self.history.locate(expected.state)
         require(is_whole, "nothing-skipped", "retention shortened a restore in progress")
+
+    def _rewind(self, objects: Objects, backup: Backup, tail: list[Increment]) -> None:
+        """Restores to the time of a record, and again as if the partitions' clocks had differed."""
+        document = backup.document
+        times = {each.created_ms for increment in tail for each in increment.records}
+        times = {
+            each for each in times if each > max(document.state_ms, backup.generation.created_ms)
+        }
+        if not (times := times - {each.closed_ms for each in tail}):
+            return
+        until_ms = self.dice.choice(sorted(times))
+        lsns = [member.snapshot.lsn for member in document.members]
+        for increment in tail:
+            for record in increment.records:
+                if record.created_ms <= until_ms and record.lsn == lsns[record.partition] + 1:
+                    lsns[record.partition] = record.lsn
+            if increment.closed_ms > until_ms:
+                break
+        reached = self.restore(reliable_store(objects), document.name, until_ms).state.lsns
+        require(list(reached) == lsns, "exact-restore", f"rewound to {reached} instead of {lsns}")
+        self.happened["rewinds"] += 1
+
+        ends_ms = [until_ms + self.dice.choice((-300, -30, 0, 30, 300)) for _ in lsns]
+
+        def split(records: Iterable[AppliedRecord], _: object) -> tuple[Records, Records]:
+            return split_records(records, lambda each: each.created_ms > ends_ms[each.partition])
+
+        with patch.object(increment_part, "split_records", split):
+            try:
+                reached = self.restore(reliable_store(objects), document.name, until_ms).state.lsns
+            except SnapshotDamaged as error:
+                require(False, "consistent-cut", str(error))
+            selected = select_backup(self.destination.open(objects), None, until_ms)
+            folder = self.config.base_dir / "founder"
+            founded, _ = trace(
+                document, with_consistent_end(selected, selected.tail.read(), folder)
+            )
+        is_same = tuple(each.snapshot.lsn for each in founded.members) == reached
+        require(is_same, "consistent-cut", f"a cluster wouldn't be restored to {reached}")
 
     def _compare_sets(self, objects: Objects, backup: Backup) -> None:
         """Restores the newest set, and then its predecessor with the increments in between."""
@@ -204,7 +259,11 @@ def _tail_of(backup: Backup) -> list[ChainPosition]:
 def _lsns_after(backup: Backup, tail: list[ChainPosition]) -> tuple[int, ...]:
     lsns = [member.snapshot.lsn for member in backup.document.members]
     for position in tail:
-        content = backup.store.get(increment_key(position)).content
-        for record in decode_increment(content, position, backup.document.fingerprint).records:
+        for record in _read(backup, position).records:
             lsns[record.partition] = record.lsn
     return tuple(lsns)
+
+
+def _read(backup: Backup, position: ChainPosition) -> Increment:
+    content = backup.store.get(increment_key(position)).content
+    return decode_increment(content, position, backup.document.fingerprint)

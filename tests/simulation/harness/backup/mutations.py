@@ -19,6 +19,7 @@ from perdure.node.snapshots.formats.increment_format import (
 from perdure.node.snapshots.formats.log_tail import Tail
 from perdure.node.snapshots.increment_pruner import IncrementPruner
 from perdure.node.snapshots.pruning import erasure_history
+from perdure.node.snapshots.restore import log_replay
 
 
 class Mutation(NamedTuple):
@@ -156,5 +157,17 @@ MUTATIONS = [
         "a restore stops at the requested time",
         patch.object(Tail, "stop_at", lambda *_: None),
         first_seed=18,
+    ),
+    Mutation(
+        "exact-restore",
+        "a restore to a time includes a part of the next increment",
+        patch.object(Tail, "_read_part", lambda *_: ()),
+        first_seed=1,
+    ),
+    Mutation(
+        "consistent-cut",
+        "that part is shortened if clocks have differed",
+        patch.object(log_replay, "make_consistent", lambda part, _: part),
+        first_seed=1,
     ),
 ]
