@@ -3,8 +3,8 @@
 from perdure.core.clock import Clock
 from perdure.core.structured_logging import logger
 from perdure.node.snapshots.continuous.backup_health import BackupHealth
-from perdure.node.snapshots.formats.snapshot_format import SnapshotSet, pin_of
-from perdure.node.snapshots.policy import RECENT_SETS_MIN, Series, newest_sets
+from perdure.node.snapshots.formats.snapshot_format import SetKind, SnapshotSet, pin_of
+from perdure.node.snapshots.policy import RECENT_SETS_MIN, newest_sets
 from perdure.node.snapshots.pruning.retention import OldSets
 from perdure.node.snapshots.sets.pin_keeper import PinKeeper
 from perdure.node.snapshots.sets.repository import SnapshotRepository
@@ -31,7 +31,7 @@ class RetainedSets:
     @property
     def recent(self) -> list[SnapshotSet]:
         """The newest snapshot sets, which are retained whether or not they are pinned."""
-        return newest_sets(self.sets, max(RECENT_SETS_MIN, self._repository.retain))
+        return newest_sets(self.sets, self._count)
 
     @property
     def newest(self) -> SnapshotSet | None:
@@ -42,8 +42,8 @@ class RetainedSets:
         await self.pins.update(self.recent)
         self.read_at = self._clock.monotonic()
 
-    async def retire(self, series: Series) -> frozenset[str]:
-        """Deletes old snapshot sets to make room for a new one.
+    async def retire(self, kind: SetKind) -> frozenset[str]:
+        """Deletes old snapshot sets to make room for a new one, if that is a scheduled set.
 
         Pinned sets are kept. So is at least one recent set, in case the new one fails.
 
@@ -52,20 +52,25 @@ class RetainedSets:
         """
         if self._health.damage is not None:  # An older set may be the only intact one.
             return pinned_by(self.recent)
-        kept = max(1, self._repository.retain - 1)
-        replaces_newest = series.since_ms is not None and self.sets[0].series_ms == series.since_ms
-        if replaces_newest or series.is_extra:
-            kept += 1  # The new set doesn't take the place of the oldest.
+        spare = int(kind == "scheduled")
         await self.pins.update(self.recent)
-        before = sum(not each.is_extra for each in self.sets)
-        await self.delete(OldSets(kept))
-        deleted = before - sum(not each.is_extra for each in self.sets)
+        before = sum(each.set_kind == "scheduled" for each in self.sets)
+        await self._delete(OldSets(self._count - spare, spare))
+        deleted = before - sum(each.set_kind == "scheduled" for each in self.sets)
         if deleted > ROUTINE_DELETIONS_MAX:
             retain = self._repository.retain
             log.warning("snapshots.history.shortened", deleted=deleted, retain=retain)
-        return pinned_by(newest_sets(self.sets, kept))
+        return pinned_by(newest_sets(self.sets, self._count - spare, spare))
 
-    async def delete(self, sweep: OldSets) -> None:
+    async def delete_old(self) -> None:
+        """Deletes the unpinned sets that are no longer recent."""
+        await self._delete(OldSets(self._count))
+
+    @property
+    def _count(self) -> int:
+        return max(RECENT_SETS_MIN, self._repository.retain)
+
+    async def _delete(self, sweep: OldSets) -> None:
         for document in await self._repository.find_old_sets([*self.sets], self.pins.known, sweep):
             if pin_of(self.pins.known, document.name) is None:  # not pinned in the meantime
                 await self._repository.delete_set(document)

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from perdure.core.errors import ErasedDataPinned
 from perdure.node.snapshots.formats.snapshot_files import list_set_names
 from perdure.node.snapshots.increment_pruner import IncrementPruner
-from perdure.node.snapshots.policy import RECENT_SETS_MIN
-from perdure.node.snapshots.pruning.retention import OldSets
 from perdure.node.snapshots.retained_sets import RetainedSets
 from perdure.node.snapshots.scheduler_ports import SnapshotSchedulerPorts
 
@@ -68,7 +66,7 @@ class SetErasure:
         if self._ports.coordinator is None:  # A cluster rereads its sets every minute.
             await self._add_missed_sets()
         await self._retained.pins.release_erased(lsns)
-        await self._retained.delete(OldSets(max(RECENT_SETS_MIN, self._repository.retain)))
+        await self._retained.delete_old()
         is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
         if not (is_gone or (is_pinned and await self._retained.pins.are_published_clean(lsns))):
             return False

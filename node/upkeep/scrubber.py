@@ -328,7 +328,7 @@ class Scrubber:
         assert self._snapshots is not None
         for _ in range(self._snapshots.retain):
             await schedule_scrub(self._runtime.gateway, None)
-            await self._snapshots.create()
+            await self._snapshots.create("erasure")
 
     async def _renew_snapshots(
         self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float

@@ -186,7 +186,7 @@ def later_chain_has_begun(world):
 
 def log_has_been_recycled(world):
     world.begin()
-    with world.node(destination=None) as node:
+    with world.node(destination=None, is_turned_off=True) as node:
         for _ in range(8):
             node.work(padding=40_000)
             node.wait()

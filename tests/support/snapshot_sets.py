@@ -2,6 +2,9 @@
 
 from pathlib import Path
 
+from msgspec import msgpack
+
+from perdure.access.register import Access
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.engine.tables.partition_store import PartitionStore, TableId
 from perdure.node.snapshots.formats import snapshot_files
@@ -22,7 +25,7 @@ OWNER = SnapshotOwner(
 REGISTERS = {
     key.removesuffix("/") + "/n1" * key.endswith("/"): Versioned(3, f"value of {key}".encode())
     for key in (*LEFT_OUT, "schema", "access", "access-used/", "ui/views", "of a later release")
-}
+} | {"access": Versioned(3, msgpack.encode(Access()))}
 OTHER = b"\xff"
 OTHER_TABLES = [table for table in TableId if table not in (TableId.META, TableId.SEQUENCES)]
 

@@ -8,7 +8,6 @@ most need only a small part of the store. In doubt, an object is kept and the pl
 import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import pairwise
 from typing import assert_never
 
 import msgspec
@@ -63,9 +62,10 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OldSets(msgspec.Struct, frozen=True):
-    """Unpinned sets that have a successor in their series, or ``kept`` newer regular sets."""
+    """Unpinned sets that ``newest_sets`` doesn't retain."""
 
-    kept: int = sys.maxsize
+    kept: int
+    spare: int = 0
 
 
 class LapsedPins(msgspec.Struct, frozen=True):
@@ -107,7 +107,7 @@ class OldIncrements(msgspec.Struct, frozen=True, kw_only=True):
     # The names of the oldest recent set that this process knows, and of the last that it saved.
     oldest: str
     last_saved: str
-    # How many regular sets are recent. The listing may reveal some that precede ``oldest``.
+    # How many scheduled sets are recent. The listing may reveal some that precede ``oldest``.
     kept: int
 
 
@@ -158,8 +158,8 @@ class Plan(msgspec.Struct, frozen=True):
 def plan_deletions(listing: Listing, sweep: Sweep) -> Plan:
     """Returns what a sweep may delete."""
     match sweep:
-        case OldSets(kept):
-            return _plan_sets(listing, kept)
+        case OldSets():
+            return _plan_sets(listing, sweep)
         case LapsedPins(now_ms):
             return _plan_pins(lapsed_pins(listing.pins, now_ms))
         case ErasedPins(lsns):
@@ -201,28 +201,23 @@ def find_unreachable(
 # --- Sets and pins --------------------------------------------------------------------------------
 
 
-def _plan_sets(listing: Listing, kept: int) -> Plan:
-    keys = _find_old_sets(listing, kept, listing.lost)
-    spared = set(_find_old_sets(listing, kept, frozenset())) - {*keys, *map(set_key, listing.lost)}
+def _plan_sets(listing: Listing, sweep: OldSets) -> Plan:
+    keys, all_due = (_find_old_sets(listing, sweep, lost) for lost in (listing.lost, frozenset()))
+    spared = set(all_due) - {*keys, *map(set_key, listing.lost)}
     return Plan(keys, f"the newer set {max(listing.lost)} can't be read" if spared else None)
 
 
-def _find_old_sets(listing: Listing, kept: int, lost: frozenset[str]) -> list[str]:
-    replaced = {
-        older.name
-        for newer, older in pairwise(listing.sets)
-        if older.series_ms is not None
-        and older.series_ms == newer.series_ms
-        and newer.name not in lost
-    }
-    keys, newer_count = list[str](), 0
-    for document in listing.sets:
-        name = document.name
-        if (newer_count >= kept or name in replaced) and pin_of(listing.pins, name) is None:
-            keys.insert(0, set_key(name))
-        elif name not in lost and not document.is_extra:
-            newer_count += 1
-    return keys
+def _find_old_sets(listing: Listing, sweep: OldSets, lost: frozenset[str]) -> list[str]:
+    """A lost set displaces no other, and is due only if intact sets displace it."""
+
+    def retain(sets: Iterable[SnapshotSet]) -> set[str]:
+        return {each.name for each in newest_sets(sets, sweep.kept, sweep.spare)}
+
+    kept = retain(each for each in listing.sets if each.name not in lost)
+    for name in lost:
+        kept |= {name} & retain(s for s in listing.sets if s.name == name or s.name not in lost)
+    old = (each.name for each in reversed(listing.sets) if each.name not in kept)
+    return [set_key(name) for name in old if pin_of(listing.pins, name) is None]
 
 
 def _plan_pins(due: Iterable[Pin]) -> Plan:

@@ -129,11 +129,6 @@ def _retained_until(store: ObjectStore, document: SnapshotSet, following: Snapsh
         is_retained = not _is_retired(store, document)
     if not is_retained:
         return document.state_ms
-    series_ms = following.series_ms
-    if series_ms is not None and document.created_ms < series_ms < following.created_ms:
-        # The sets since then have been replaced. If the clock was set back, the tail ends later.
-        last_ms = document.state_ms if is_same_chain else _last_state_ms(store, document)
-        return max(last_ms, series_ms - 1)
     if not is_same_chain and predecessor is not None and predecessor.name > document.name:
         return _last_state_ms(store, document)  # A deleted set may have followed at any time.
     return max(document.state_ms, following.state_ms - 1)

@@ -177,11 +177,11 @@ class SchedulerHarness:
             )
             await accepted.wait()
 
-    async def take_changed(self, count: int = 1) -> SnapshotSet:
+    async def take_changed(self, count: int = 1, reason: str = "due") -> SnapshotSet:
         """Takes this many sets, each after a record in every partition. Returns the last."""
         for _ in range(count):
             await schedule_scrub(self.life.host.gateway, None)
-            document = await self.scheduler.create()
+            document = await self.scheduler.create(reason)
         return document
 
     def latest(self, partition: int) -> Latest:

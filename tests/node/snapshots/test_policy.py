@@ -14,6 +14,7 @@ from perdure.core.limits import (
 from perdure.node.snapshots.formats.snapshot_format import (
     Latest,
     Retained,
+    SetMember,
     SnapshotSet,
     chunk_key,
     manifest_key,
@@ -25,7 +26,6 @@ from perdure.node.snapshots.policy import (
     Publication,
     Published,
     Read,
-    Series,
     SnapshotPolicy,
     Superseded,
     Write,
@@ -33,7 +33,7 @@ from perdure.node.snapshots.policy import (
     find_orphans,
     is_due,
     newest_sets,
-    series_of,
+    stands_in_for_schedule,
 )
 from perdure.storage.object_store import ListedObject
 
@@ -264,35 +264,43 @@ def test_any_recent_object_protects_an_upload() -> None:
     assert find_orphans(reversed(listed(10, "a", OLD + 1)), latest(3, 30), NOW) == []
 
 
-def sets(kinds: str, series_ms: int | None = None) -> list[SnapshotSet]:
-    """Returns a regular set for each ``r``, and an extra set for each ``x``."""
-    return [replace(make_set([]), series_ms=series_ms, is_extra=kind == "x") for kind in kinds]
+KINDS = {"s": "scheduled", "q": "requested", "r": "restart"}
 
 
-SERIES = {
-    "first set": ([], 2, 100, Series()),
-    "after a scheduled set": (sets("r") + sets("r", 1), 2, 100, Series(100)),
-    "interval has passed": (sets("r", 0), 3, 100, Series(100)),
-    "within the interval": (sets("r", 1), 2, 100, Series(1)),
-    "no interval": (sets("r", 0), 2, None, Series(0)),
-    "room for an extra set": (sets("r", 1), 3, 100, Series(100, is_extra=True)),
-    "joins an extra series": (sets("xr", 1), 3, 100, Series(1, is_extra=True)),
-    "older extra set fills the room": (sets("rx", 1), 3, 100, Series(1)),
+def sets(kinds: str, lsn: int = 1) -> list[SnapshotSet]:
+    """Returns a set for each letter in ``KINDS``. Only the first one is at ``lsn``."""
+    return [
+        replace(
+            make_set([SetMember(0, Retained("a", 1 if index else lsn, 1, 0, 1, ""))]),
+            id=str(index),
+            created_ms=0,
+            set_kind=KINDS[letter.lower()],
+        )
+        for index, letter in enumerate(kinds)
+    ]
+
+
+STAND_INS = {
+    "first set": ([], 100, True),
+    "within the interval": (sets("qs", lsn=2), 101, False),
+    "interval has passed": (sets("qs", lsn=2), 100, True),
+    "nothing has changed": (sets("qs"), 100, False),
+    "schedule wasn't postponed": (sets("ss", lsn=2), 100, False),
+    "enough records": (sets("rs", lsn=51), 101, True),
+    "no interval": (sets("rs", lsn=2), None, False),
 }
 
 
 @pytest.mark.parametrize(
-    ("recent", "retain", "interval_ms", "expected"), SERIES.values(), ids=list(SERIES)
+    ("recent", "interval_ms", "expected"), STAND_INS.values(), ids=list(STAND_INS)
 )
-def test_restarts_evict_sets_no_faster_than_the_schedule(
-    recent, retain, interval_ms, expected
-) -> None:
-    policy = SnapshotPolicy(interval_ms=interval_ms, records=None)
-    assert series_of(policy, recent, retain, now_ms=100) == expected
+def test_other_sets_evict_no_faster_than_the_schedule(recent, interval_ms, expected) -> None:
+    policy = SnapshotPolicy(interval_ms=interval_ms, records=50)
+    assert stands_in_for_schedule(policy, recent, 2, now_ms=100) is expected
 
 
-@pytest.mark.parametrize(
-    ("kinds", "expected"), [("", ""), ("rx", "rx"), ("rrr", "rr"), ("rrx", "rr"), ("xrxrr", "xrxr")]
-)
-def test_extra_sets_do_not_count_as_recent_sets(kinds: str, expected: str) -> None:
-    assert newest_sets(sets(kinds), 2) == sets(expected)
+@pytest.mark.parametrize("kinds", ["", "SSs", "QQqRSSq", "RQRrrQSqS", "QSRSr"])
+def test_set_displaces_only_its_own_kind(kinds: str) -> None:
+    """The sets in upper case are retained."""
+    expected = [each for each, letter in zip(sets(kinds), kinds, strict=True) if letter.isupper()]
+    assert newest_sets(sets(kinds), 2) == expected

@@ -246,41 +246,36 @@ def test_record_that_halts_its_partition_is_left_out(monkeypatch: pytest.MonkeyP
 
 def test_crash_loop_evicts_older_sets_only_after_an_interval() -> None:
     async def body(node: Node) -> None:
-        good = await node.take_changed()
+        await node.take_changed()
+        good = node.scheduler.sets[:]
         for _ in range(4):
             await node.change()
             await node.restart()
-            assert node.scheduler.sets[1:] == [good]
             node.assert_backed_up()
-        assert [each.position for each in node.increments()] == [good.log]
+        assert node.scheduler.sets[2:] == good
         node.life.clock.offset_ms += _POLICY.interval_ms
         await node.restart()
-        assert good not in node.scheduler.sets
+        assert good[-1] not in node.scheduler.sets
 
     play(body)
 
 
-def test_time_between_restarts_is_retained_without_evicting_older_sets() -> None:
-    async def body(node: Node) -> None:
-        await node.restart(retain=4)
-        await node.take_changed(4)
-        older, started = node.scheduler.sets[:3], []
-        for _ in range(5):
-            await node.restart(retain=4)
-            await node.change(2)
-            started.insert(0, node.scheduler.sets[0])
-        kept = [started[0], *started[-2:], *older]
-        assert node.scheduler.sets == kept
-        assert {each.log for each in kept if each != older[0]} <= set(list_increments(node.store))
-        # The only gap is where the extra sets ran out.
-        before, after = list_periods(node.store, read_generations(node.store)[0])
-        assert (before.first_ms, before.last_ms) == (older[-1].state_ms, started[2].created_ms - 1)
-        assert after.first_ms == started[0].state_ms
+def test_requested_sets_never_shorten_the_history() -> None:
+    def first_times(node: Node) -> list[int]:
+        return [each.first_ms for each in list_periods(node.store, read_generations(node.store)[0])]
 
-        await node.take_changed(3)
-        assert node.scheduler.sets[3:] == kept[:3]
+    async def body(node: Node) -> None:
         await node.take_changed()
-        assert len(node.scheduler.sets) == 4
+        await node.change()
+        await node.restart()
+        before = first_times(node)
+        for _ in range(5):
+            await node.take_changed(reason="requested")
+            await node.change(2)
+        kinds = [each.set_kind for each in node.scheduler.sets]
+        assert kinds == ["requested", "requested", "restart", "scheduled", "scheduled"]
+        assert first_times(node) == before
+        node.assert_backed_up(2)
 
     play(body)
 
@@ -419,9 +414,11 @@ def test_rewind_to_a_deleted_state_is_refused_and_names_the_pin(deleted: str) ->
             await node.change(2)
             until_ms = node.life.clock.now_ms() - 1
             await node.restart()
+            await node.restart()
         else:  # Nothing has changed, so the pin's snapshots stay published.
             saved_ms = pin.state_ms
-            await node.scheduler.create()
+            await node.scheduler.create("due")
+            await node.scheduler.create("due")
         await asyncio.sleep(2)
         with pytest.raises(SnapshotNotFound, match=pin.name):
             select_backup(node.store, None, until_ms)

@@ -48,7 +48,7 @@ def member(n):
     return SetMember(0, Retained(f"id{n}", n, 1, n, 1, ""))
 
 
-def saved(n, series_ms=None):
+def saved(n, kind="scheduled"):
     return SnapshotSet(
         fingerprint="f",
         id="a",
@@ -58,7 +58,7 @@ def saved(n, series_ms=None):
         members=(member(n),),
         registry=b"",
         log=ChainPosition(CHAIN, n),
-        series_ms=series_ms,
+        set_kind=kind,
     )
 
 
@@ -104,8 +104,7 @@ def erased(exposure, has_newer_set=True):
 
 
 SETS = Listing(sets=[saved(3), saved(2), saved(1)])
-SERIES = Listing(sets=[saved(3, 2), saved(2, 2), saved(1)])
-EXTRA = Listing(sets=[replace(saved(n), is_extra=n != 2) for n in (3, 2, 1)])
+REQUESTS = Listing(sets=[saved(3, "requested"), saved(2, "requested"), saved(1)])
 PINS = Listing(pins=[pin(1), pin(2, "upgrade")])
 SNAPSHOTS = Listing(objects=listed(manifest, 1, 2, 3, 4, 5), sets=[saved(2)], latest=latest(4))
 DAMAGED = replace(SNAPSHOTS, damaged=listed(document, 1))
@@ -135,8 +134,8 @@ CERTAIN = {
     "oldest sets first": (SETS, OldSets(1), [document(1), document(2)]),
     "recent sets": (SETS, OldSets(3), []),
     "pinned set": (replace(SETS, pins=[pin(1)]), OldSets(1), [document(2)]),
-    "replaced set takes no place": (SERIES, OldSets(2), [document(2)]),
-    "extra set takes no place": (EXTRA, OldSets(1), [document(1)]),
+    "requested sets take no place": (REQUESTS, OldSets(1), [document(2)]),
+    "room for a scheduled set": (REQUESTS, OldSets(1, spare=1), []),
     "set that another node retired": (replace(SETS, lost=lost(1)), OldSets(2), [document(1)]),
     "pin about to expire": (PINS, LapsedPins(99), []),
     "expired pin": (PINS, LapsedPins(100), [pinned(2, "upgrade")]),
@@ -152,7 +151,7 @@ CERTAIN = {
     "unpublished packs": (replace(PACKS, latest=None), UnusedPacks(), []),
     "pins retain no increments": (LOG, RECENT, [increment(1)]),
     "recent set was hidden at startup": (LOG, RESTARTED, [increment(1)]),
-    "extra set was hidden at startup": (replace(LOG, sets=EXTRA.sets), RESTARTED, []),
+    "set before requests was hidden": (replace(LOG, sets=REQUESTS.sets), RESTARTED, []),
     "revealed set displaces no known one": (LOG, replace(RECENT, oldest=saved(1).name), []),
     "strays before the only set": (replace(LOG, sets=[saved(3)]), RESTARTED, INCREMENTS),
     "old damage retains none": (replace(LOG, damaged=listed(document, 0)), RECENT, [increment(1)]),
@@ -164,8 +163,7 @@ CERTAIN = {
     "exposed with a pin": (PINNED, erased(Exposure.EXPOSED), INCREMENTS),
     "exposed with a damaged pin": (DAMAGED_PIN, erased(Exposure.EXPOSED), EVERYTHING),
     "cancelled split": (FOLDER, AbandonedFolder(), EVERYTHING),
-    "sets of different series": (Listing(sets=[saved(2, 2), saved(1, 1)]), OldSets(), []),
-    "pinned set in a series": (replace(SERIES, pins=[pin(2)]), OldSets(), []),
+    "pinned request": (replace(REQUESTS, pins=[pin(2)]), OldSets(1), []),
     "spared orphan": (SNAPSHOTS, OrphanedSnapshots(LATER, frozenset({"id1"})), [manifest(3)]),
     "evicted after a damaged set": (DAMAGED, EvictedSnapshots([member(3)]), [manifest(3)]),
     "erasure before any publication": (replace(SNAPSHOTS, latest=None), ErasedSnapshots(), []),
@@ -215,7 +213,7 @@ DOUBTFUL = {
     ),
     "oldest recent set is damaged": (replace(LOG, damaged=listed(document, 2)), RECENT, []),
     "newest set is lost": (replace(SETS, lost=lost(3)), OldSets(1), [document(1)]),
-    "successor in a series is lost": (replace(SERIES, lost=lost(3)), OldSets(), []),
+    "later request is lost": (replace(REQUESTS, lost=lost(3)), OldSets(1), []),
     "evicted before a damaged set": (DAMAGED, EVICTED, []),
     "orphans around a damaged set": (DAMAGED, OrphanedSnapshots(LATER), [manifest(3)]),
     "unreadable manifest": (replace(PACKS, packs={manifest(1): None}), UnusedPacks(), [pack(2)]),

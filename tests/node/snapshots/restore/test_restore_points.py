@@ -16,6 +16,7 @@ from perdure.node.snapshots.formats.increment_format import increment_key
 from perdure.node.snapshots.formats.snapshot_files import put_set
 from perdure.node.snapshots.formats.snapshot_format import (
     ChainPosition,
+    Predecessor,
     Retained,
     SetMember,
     set_key,
@@ -87,16 +88,17 @@ def test_pin_does_not_stand_in_for_deleted_states(chain: Chain, successor: str) 
     assert periods(chain)[0] == (7, 7)
 
 
-def test_gap_is_not_listed_and_replaced_sets_cannot_be_restored(chain: Chain) -> None:
-    add_set(chain, 9000, (LATER_CHAIN, 0), series_ms=7000)
-    assert (reached(chain, 6000), reached(chain, 8000)) == (5000, None)
+def test_gap_is_not_listed_and_is_restored_with_a_warning(chain: Chain) -> None:
+    add_set(chain, 9000, (LATER_CHAIN, 0))
+    assert reached(chain, 8000) == 5000
     assert periods(chain) == [(7, 5000), (9000, 9000)]
     assert select_backup(chain.store, None, 6000).tail.may_lack_changes
     assert not select_backup(chain.store, None, 4500).tail.may_lack_changes
 
 
-def test_whole_tail_can_be_restored_after_the_clock_was_set_back(chain: Chain) -> None:
-    add_set(chain, 9000, (LATER_CHAIN, 0), series_ms=2000)
+def test_older_state_does_not_stand_in_for_a_displaced_set(chain: Chain) -> None:
+    displaced = Predecessor(replace(chain.document, created_ms=2000).name, has_tail=True)
+    add_set(chain, 9000, (LATER_CHAIN, 0), predecessor=displaced)
     assert (reached(chain, 5000), reached(chain, 6000)) == (5000, None)
 
 

@@ -20,6 +20,7 @@ from perdure.node.snapshots.formats.log_tail import Tail
 from perdure.node.snapshots.increment_pruner import IncrementPruner
 from perdure.node.snapshots.pruning import erasure_history
 from perdure.node.snapshots.restore import log_replay
+from perdure.node.snapshots.set_taker import SetTaker
 
 
 class Mutation(NamedTuple):
@@ -146,6 +147,11 @@ MUTATIONS = [
         "a finished erasure is traced beyond the direct predecessor",
         patch.object(erasure_history, "_find_origin", _look_back_once),
         first_seed=42,
+    ),
+    Mutation(
+        "retained: an older set",
+        "a requested set displaces no scheduled one",
+        patch.object(SetTaker, "_choose_kind", lambda *_: "scheduled"),
     ),
     Mutation(
         "saved",

@@ -61,8 +61,8 @@ class Node:
         self._world.marks.add(mark)
 
     def take_set(self, *, seconds: float = 2) -> None:
-        """Requests a set, which may still be unfinished afterwards."""
-        self.process.loop.create_task(self.process.components.snapshots.scheduler.create())
+        """Begins a scheduled set, which may still be unfinished afterwards."""
+        self.process.loop.create_task(self.process.components.snapshots.scheduler.create("due"))
         self.wait(seconds)
 
     def stop(self) -> None:

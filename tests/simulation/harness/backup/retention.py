@@ -21,6 +21,8 @@ class Retention:
         self.pinned: set[str] = set()
         # The secrets whose erasure was requested, but which no node has reported as complete.
         self.erasing: set[str] = set()
+        # False while a set is taken that the schedule doesn't call for.
+        self.is_scheduled_set_due = True
         self._bucket = destination.bucket
         self._retain = retain
         self._happened = happened
@@ -62,10 +64,14 @@ class Retention:
             return None
         lost = entry.marks.difference(*(each.marks for each in newer))
         require(not lost, "retained", f"no newer set has {sorted(lost)} from {document.name}")
-        if document.series_ms and any(e.document.series_ms == document.series_ms for e in newer):
-            return "replaced"
-        # The oldest set is retired just before the next is uploaded.
-        regular = sum(not each.document.is_extra for each in newer)
-        if regular + sum(name > document.name for name in self._lost) >= self._retain - 1:
+        lost_count = sum(name > document.name for name in self._lost)
+        kinds = Counter(each.document.set_kind for each in newer)
+        if (
+            document.set_kind != "scheduled"
+            and kinds[document.set_kind] + lost_count >= self._retain
+        ):
+            return "displaced"
+        # The oldest set is retired just before the next scheduled one is uploaded.
+        if kinds["scheduled"] + lost_count >= self._retain - self.is_scheduled_set_due:
             return "retired"
         return None

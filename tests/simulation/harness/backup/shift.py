@@ -129,7 +129,11 @@ class Shift:
     async def _take_and_check(self, taker: SetTaker, reason: str) -> SnapshotSet:
         world, marks = self._world, set(self._marks)
         accidents = world.accident_count
-        document = await _take(taker, reason)
+        self._retention.is_scheduled_set_due = not self._is_early_request(reason)
+        try:
+            document = await _take(taker, reason)
+        finally:
+            self._retention.is_scheduled_set_due = True
         # No node can notice what happens between its check and its report.
         if accidents == world.accident_count:
             world.happened["saved"] += 1
@@ -138,6 +142,14 @@ class Shift:
                 require(entry, "saved", f"{document.name} can't be restored")
                 require(marks <= entry.points[0].marks, "saved", f"{document.name} lacks work")
         return document
+
+    def _is_early_request(self, reason: str) -> bool:
+        """Only the longest interval is certain not to have passed, and nothing else must be due."""
+        world = self._world
+        snapshots = world.config_for(self._disk).snapshots
+        is_quiet = (snapshots.interval_ms, snapshots.records) == (900_000, 100_000)
+        is_recent = world.time < 800 and not world.accident_count
+        return reason == "requested" and is_quiet and is_recent
 
     async def _settle(self) -> None:
         """Checks that the rightful owner of the destination can back up, whatever came before."""
