@@ -356,6 +356,22 @@ class ErasedDataPinned(PerdureError):
     http_status = 409
 
 
+class ErasedDataOutOfReach(PerdureError):
+    code = "SNAP0007"
+    title = "a former snapshot destination may still hold erased data"
+    http_status = 409
+
+    @staticmethod
+    def describe(name: str) -> str:
+        """Tells an operator how to complete an erasure that a destination holds up."""
+        argument = name if " " not in name else f"'{name}'"
+        return (
+            f"the backup in {name} may still hold erased data, and is out of reach because it "
+            "isn't the snapshots.destination. Make it the destination again, or delete that "
+            f"backup and run `perdure erase --forget-destination {argument}`"
+        )
+
+
 # --- Registration (codes known to the clients of the admin API) -----------------------------------
 
 

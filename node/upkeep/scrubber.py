@@ -15,7 +15,7 @@ import msgspec
 
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.core.clock import Clock
-from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.errors import ErasedDataOutOfReach, PartitionUnavailable, PerdureError
 from perdure.core.executor import run_in_executor
 from perdure.core.ids import PartitionId, first_partition_key
 from perdure.core.limits import SCRUB_PAUSE_MS_MAX
@@ -28,6 +28,7 @@ from perdure.engine.tables.scrubs import NO_SCRUB, SCRUB_KEY, Scrub
 from perdure.node.partition.gateway import Gateway, LocalPartition, propose_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.upkeep.disk_space import DiskSpace
+from perdure.node.upkeep.used_destinations import UsedDestinations
 from perdure.storage.data_directory import PARTITIONS_FOLDER
 
 if TYPE_CHECKING:
@@ -108,6 +109,7 @@ class Scrubber:
         runtime: ScrubbedNode,
         cluster: ScrubbedCluster | None,
         snapshots: "SnapshotScheduler | None",
+        destinations: UsedDestinations,
         supervisor: Supervisor,
         restored_lsns: Sequence[int] = (),
     ) -> None:
@@ -115,6 +117,7 @@ class Scrubber:
         self.failing: dict[ScrubTarget, str] = {}
         # The start time of each running scrub.
         self.began_ms: dict[ScrubTarget, int] = {}
+        self.destinations = destinations
         self._runtime = runtime
         self._cluster = cluster
         self._snapshots = snapshots
@@ -126,6 +129,7 @@ class Scrubber:
         self._is_closed = False
         self._ports = runtime.disk_space.ports
         self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
+        self._left_own_destination: _Lsns = {}  # the scrub that waits only for other destinations
         self._scrubbed: dict[ScrubTarget, _Lsns] = {
             scrub_target: {} for scrub_target in SCRUB_TARGETS
         }
@@ -319,10 +323,14 @@ class Scrubber:
             pass
 
     async def _old_snapshots(self, due: _Lsns) -> None:
-        if (snapshots := self._snapshots) is not None:
+        if (snapshots := self._snapshots) is not None and due != self._left_own_destination:
             # Snapshots cover all partitions, so the other nodes give one node a head start.
             pause_s = 0 if self._runtime.gateway.leads(PartitionId(0)) else _OTHERS_WAIT_S
             await self._renew_snapshots("snapshots", partial(snapshots.delete_before, due), pause_s)
+            await self.destinations.record_scrub(due)
+            self._left_own_destination = due
+        if names := await self.destinations.find_out_of_reach(due):
+            raise ErasedDataOutOfReach(". Also, ".join(map(ErasedDataOutOfReach.describe, names)))
 
     async def _replace_snapshots(self) -> None:
         assert self._snapshots is not None

@@ -13,17 +13,29 @@ from tests.simulation.harness.node import simulated_node
 from tests.simulation.harness.node.simulated_node import PARTITIONS, Faults, NodeLife, SimulatedNode
 from tests.simulation.harness.seeds import batches, chosen, repeatable
 
+from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.errors import PerdureError
 from perdure.core.limits import SCRUB_URGENT_MS
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.tables import scrubs
+from perdure.node.config.model import SnapshotsConfig
 from perdure.node.runtime.modes import as_cluster
 from perdure.node.upkeep.scrubber import SCRUB_TARGETS, Scrubber, schedule_scrub
+from perdure.node.upkeep.used_destinations import UsedDestinations
+from perdure.storage.memory import MemoryDisk
+
+
+def no_destinations() -> UsedDestinations:
+    return UsedDestinations(FileMetadata(MemoryDisk()), SnapshotsConfig())
 
 
 def start_scrubber(harness: SchedulerHarness) -> Scrubber:
     scrubber = Scrubber(
-        harness.life.host, as_cluster(harness.life.host), harness.scheduler, Supervisor()
+        harness.life.host,
+        as_cluster(harness.life.host),
+        harness.scheduler,
+        no_destinations(),
+        Supervisor(),
     )
     scrubber.start()
     return scrubber
@@ -111,7 +123,7 @@ class _ScrubbingLife(NodeLife):
 
     async def _keep_scrubbing(self) -> None:
         supervisor = Supervisor()
-        scrubber = Scrubber(self.host, as_cluster(self.host), None, supervisor)
+        scrubber = Scrubber(self.host, as_cluster(self.host), None, no_destinations(), supervisor)
         scrubber.start()
         try:
             while True:
@@ -156,7 +168,7 @@ def test_log_is_not_scrubbed_for_an_erasure_from_before_a_restore(is_inherited: 
         lsns = [each.processor.store.scrubs.get(scrubs.SCRUB_KEY).lsn for each in host.partitions]
         lsns[0] -= not is_inherited
         oldest = host.writer.wal.oldest_seq()
-        scrubber = Scrubber(host, as_cluster(host), None, Supervisor(), lsns)
+        scrubber = Scrubber(host, as_cluster(host), None, no_destinations(), Supervisor(), lsns)
         scrubber.start()
         await asyncio.sleep(20)
         assert not scrubber.pending("log")

@@ -43,12 +43,20 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
     `pending` maps each location that may still hold the data (`tables`, `log` or `snapshots`) to
     the time when the last node expects to finish, or null if that is unknown. Once it is empty, the
     data is gone. `pinned_sets` lists the manually pinned snapshot sets that hold erased data: the
-    erasure isn't complete until they are unpinned.
+    erasure isn't complete until they are unpinned. `former_destinations` lists the backups that may
+    hold it, but are out of reach because `snapshots.destination` has changed.
     """
 
     pending: dict[str, Time | None]
     nodes: list[NodeErasure]
     pinned_sets: list[str] = []
+    former_destinations: list[str] = []
+
+
+class FormerDestination(msgspec.Struct):
+    """A snapshot destination that is no longer used, as listed in `former_destinations`."""
+
+    url: str
 
 
 @ROUTES.add(
@@ -59,6 +67,22 @@ async def get_erasure_status(context: Context, request: Request) -> ErasureStatu
     return await read_status(context, is_local=request.get(ONE_PARTITION) is not None)
 
 
+@ROUTES.add(
+    "POST",
+    f"{ERASURE_AT}/forget-destination",
+    permission=Permission.OWN,
+    body=FormerDestination,
+    errors=(400, 404, 415, 422, 503),
+)
+async def forget_destination(context: Context, request: Request) -> ErasureStatus:
+    """Confirm that you have deleted a former destination's backup, so that erasures can complete.
+
+    This deletes nothing. The nodes notice the change within ten seconds.
+    """
+    await context.scrubber.destinations.forget(request.json(FormerDestination).url)
+    return await read_status(context)
+
+
 async def read_status(context: Context, *, is_local: bool = False) -> ErasureStatus:
     """Returns the erasure status of all nodes, including those that are down.
 
@@ -66,7 +90,7 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     """
     # This comes first, because a node schedules its scrub just before it leaves this list.
     unredacted = {} if is_local else await _find_unredacted(context)
-    nodes = [_read_local(context)] if is_local else await _read_nodes(context)
+    nodes = [await _read_local(context)] if is_local else await _read_nodes(context)
     for node in nodes:
         if node.node in unredacted:
             node.pending["log"] = None
@@ -76,9 +100,20 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
         if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
             pending[scrub_target] = None if None in times else max(filter(None, times))
     pinned = await _read_pinned(context, nodes) if "snapshots" in pending and not is_local else []
-    if pinned:
+    former = await _read_former(context, nodes) if "snapshots" in pending and not is_local else []
+    if pinned or former:
         pending["snapshots"] = None
-    return ErasureStatus(pending=pending, nodes=nodes, pinned_sets=pinned)
+    return ErasureStatus(
+        pending=pending, nodes=nodes, pinned_sets=pinned, former_destinations=former
+    )
+
+
+async def _read_former(context: Context, nodes: list[NodeErasure]) -> list[str]:
+    """Returns the destinations that hold up the erasure, even before its scrub is due."""
+    lsns = {int(partition): lsn for partition, lsn in _last_erasures(nodes).items()}
+    with suppress(PerdureError):  # The snapshots stay pending, and the scrub reports the failure.
+        return await context.scrubber.destinations.find_out_of_reach(lsns)
+    return []
 
 
 async def _find_unredacted(context: Context) -> dict[str, str]:
@@ -124,14 +159,14 @@ def _last_erasures(nodes: list[NodeErasure]) -> dict[str, int]:
 
 async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> list[NodeErasure]:
     if (plane := context.cluster.control_plane) is None:
-        return [_read_local(context)]
+        return [await _read_local(context)]
     other_ids = sorted({*plane.membership.members()} - {context.runtime.identity.node_id})
     others = [OtherNode(node_id, None) for node_id in other_ids]
     names, loop = plane.membership.nodes, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     while True:
         remote = await query_other_nodes(context, ERASURE_AT, ErasureStatus, {}, nodes=others)
-        nodes = [_read_local(context)]
+        nodes = [await _read_local(context)]
         for other in others:
             status = remote.results.get(other)
             nodes.append(
@@ -158,12 +193,12 @@ def _unreachable(name: str) -> NodeErasure:
     return NodeErasure(node=name, pending=dict.fromkeys(SCRUB_TARGETS), problems=[problem])
 
 
-def _read_local(context: Context) -> NodeErasure:
+async def _read_local(context: Context) -> NodeErasure:
     scrubber, pending = context.scrubber, dict[str, Time | None]()
     stuck = find_stuck_scrubs(context)
     for scrub_target in SCRUB_TARGETS:
         if (scrubs := scrubber.pending(scrub_target)) and (
-            scrub_target != "snapshots" or context.snapshotter
+            scrub_target != "snapshots" or await _has_backups(context)
         ):
             last = max(scrubs, key=lambda scrub: scrub.due_ms)
             is_forced = last.forced_lsn == last.lsn and last.is_urgent(context.clock.now_ms())
@@ -180,3 +215,12 @@ def _read_local(context: Context) -> NodeErasure:
         problems=[f"{scrub_target}: {reason}" for scrub_target, reason in stuck.items()],
         lsns={str(each): scrub.lsn for each, scrub in scrubber.scrubs().items()},
     )
+
+
+async def _has_backups(context: Context) -> bool:
+    """Returns whether any backup may hold erased data, even if this node makes none."""
+    if context.snapshotter is None:
+        lsns = {partition: scrub.lsn for partition, scrub in context.scrubber.scrubs().items()}
+        with suppress(PerdureError):
+            return bool(await context.scrubber.destinations.find_out_of_reach(lsns))
+    return True

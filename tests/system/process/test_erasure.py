@@ -11,6 +11,7 @@ import pytest
 from tests.support.calls import request
 from tests.support.child_process import wait_listening
 from tests.support.cluster import Cluster, ClusterNode
+from tests.support.command_line import run_perdure
 from tests.support.planted_text import files_with
 from tests.support.polling import until
 from tests.system.process.processes import InterpreterProcess
@@ -103,6 +104,29 @@ async def play_drained(cluster: Cluster, folders: list[Path]) -> None:
     assert len(listed["invocations"]) == 24
 
 
+async def play_moved(cluster: Cluster, folders: list[Path]) -> None:
+    first, old = cluster.nodes[0], folders[-1]
+    await send(first, "a", _CUSTOMER, _STREET)
+    await admin(first, "POST", "/perdure/snapshots")
+    for node in cluster.nodes:
+        node.kill()
+        node.environment["PERDURE_SNAPSHOTS__DESTINATION"] = old.with_name("new").as_uri()
+    cluster.start()
+    await cluster.wait_healthy()
+    kept = sorted(old.rglob("*"))
+
+    async def erase(node: ClusterNode, *words: str) -> tuple[int, str]:
+        options = "--yes", "--admin-url", f"http://127.0.0.1:{node.admin_port}"
+        done = await asyncio.to_thread(run_perdure, "erase", *words, *options, code=None)
+        return done.returncode, done.stderr
+
+    code, text = await erase(first, "--label", f"customer={_CUSTOMER}", "--compact")
+    assert code == 1 and f"--forget-destination {old.as_uri()}" in text
+    assert (await erase(cluster.nodes[1], "--forget-destination", old.as_uri()))[0] == 0
+    await until(lambda: admin(first, "GET", _AT), lambda found: not found["pending"])
+    assert sorted(old.rglob("*")) == kept
+
+
 def run_cluster(
     tmp_path: Path,
     play: Callable[[Cluster, list[Path]], Awaitable[None]],
@@ -137,3 +161,8 @@ def test_erased_text_leaves_all_nodes(tmp_path: Path, has_snapshots: bool) -> No
 @pytest.mark.long
 def test_erased_text_leaves_a_former_replica(tmp_path: Path) -> None:
     run_cluster(tmp_path, play_drained, has_snapshots=False)
+
+
+@pytest.mark.long
+def test_erasure_waits_for_a_former_destination(tmp_path: Path) -> None:
+    run_cluster(tmp_path, play_moved, has_snapshots=True)
