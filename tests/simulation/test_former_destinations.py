@@ -7,7 +7,7 @@ from tests.simulation.harness.backup.bank import Account
 from tests.simulation.harness.backup.destination import Destination
 from tests.simulation.harness.backup.restarts import KEYS, Restarts
 
-from perdure import RequestFailed
+from perdure import TerminalError
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +69,7 @@ def test_erasure_completes_once_the_operator_has_deleted_the_old_backup(world):
         node.wait(5)
         erase(node)
         for wrong, hint in ((OTHER["destination"], "still"), ("s3://typo", url)):
-            with pytest.raises(RequestFailed, match=hint):
+            with pytest.raises(TerminalError, match=hint):
                 forget(node, wrong)
         assert read_status(node) == (["snapshots"], [url])
         forget(node, f"{url}/")

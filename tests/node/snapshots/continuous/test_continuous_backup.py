@@ -423,7 +423,8 @@ def test_rewind_to_a_deleted_state_is_refused_and_names_the_pin(deleted: str) ->
         with pytest.raises(SnapshotNotFound, match=pin.name):
             select_backup(node.store, None, until_ms)
         assert select_backup(node.store, None, saved_ms).document.name == pin.name
-        assert list_periods(node.store, read_generations(node.store)[0])[0].last_ms == saved_ms
+        periods = list_periods(node.store, read_generations(node.store)[0])
+        assert (pin.state_ms, saved_ms) in [(each.first_ms, each.last_ms) for each in periods]
 
     play(body)
 
