@@ -6,7 +6,7 @@ An increment can span a long time, because none is closed while the store hangs 
 from collections.abc import Callable, Iterable
 
 import msgspec
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from perdure.node.registry.model import Registry
 from perdure.node.snapshots.formats.increment_format import AppliedRecord, Increment
@@ -32,8 +32,8 @@ def take_part(increment: Increment, until_ms: int, registry: bytes) -> Increment
     registers = increment.registers
     if registers is not None and not _adds_deployment(registry, registers[0], until_ms):
         registers = None
-    changes = {"records": records, "registers": registers, "is_final": False, "lsns": ()}
-    return IncrementPart(**asdict(increment) | changes, rest=rest)
+    part = replace(increment, records=records, registers=registers, is_final=False, lsns=())
+    return IncrementPart(**asdict(part), rest=rest)
 
 
 def split_records(

@@ -9,6 +9,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
+from typing import IO
 
 from perdure.core.errors import DataDirectoryUnwritable
 from perdure.engine.tables.partition_store import PartitionStore
@@ -30,7 +31,10 @@ def with_consistent_end(
 
     The tables that this needs are downloaded into ``work_folder``, one partition at a time.
     """
-    open_file = partial(TemporaryFile, dir=work_folder)
+
+    def open_file() -> IO[bytes]:
+        return TemporaryFile(dir=work_folder)
+
     for count, increment in enumerate(increments):
         if isinstance(increment, IncrementPart):
             tail = RestoredTail(backup.store, backup.document, count, open_file, DOWNLOADS_MAX)
