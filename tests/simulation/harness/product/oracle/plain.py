@@ -272,6 +272,8 @@ class _Handler(Interpreter):
     async def _retry(
         self, action: t.Action, place: str, step: t.Step, result: asyncio.Future[str]
     ) -> str | StepFailed:
+        if announcement_s := self._loop.latency():  # All of these steps read their key.
+            await asyncio.sleep(announcement_s)
         for attempt in count(1):
             self._working.add(task := asyncio.current_task())
             try:
