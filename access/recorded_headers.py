@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable
 
-_WITH_CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
-
 
 class RecordedHeaders:
     """A filter that keeps selected request headers out of journals.
@@ -13,17 +11,12 @@ class RecordedHeaders:
 
     def __init__(self, excluded: Iterable[str] = ()) -> None:
         self._excluded = frozenset(excluded)
-        # The names of the credential headers that have been recorded since startup.
-        self.credentials: set[str] = set()
 
     def select(self, fields: dict[str, str]) -> dict[str, str]:
         """Returns the request headers that may be recorded in a journal.
 
-        The names in ``fields`` must be lowercase. If a credential header such as ``cookie`` passes
-        the filter, its name is added to ``self.credentials``.
+        The names in ``fields`` must be lowercase.
         """
         if not self._excluded.isdisjoint(fields):
             fields = {name: fields[name] for name in fields if name not in self._excluded}
-        if not _WITH_CREDENTIALS.isdisjoint(fields):
-            self.credentials |= _WITH_CREDENTIALS & fields.keys()
         return fields
