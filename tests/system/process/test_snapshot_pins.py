@@ -38,6 +38,7 @@ def _settings(folder: Path) -> dict[str, str]:
     return {
         "PERDURE_SNAPSHOTS__DESTINATION": f"file://{folder}/snapshots",
         "PERDURE_SNAPSHOTS__KEY_FILE": str(folder / "keys"),
+        "PERDURE_SNAPSHOTS__INTERVAL": "never",  # Only then do requested sets retire the others.
         # Some clients wait for awakeables, which can't be resolved while a single node stops.
         "PERDURE_SHUTDOWN_TIMEOUT": "100ms",
     }

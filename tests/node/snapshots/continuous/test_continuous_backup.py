@@ -275,6 +275,7 @@ def test_requested_sets_never_shorten_the_history() -> None:
         kinds = [each.set_kind for each in node.scheduler.sets]
         assert kinds == ["requested", "requested", "restart", "scheduled", "scheduled"]
         assert first_times(node) == before
+        assert node.scheduler.archived_lsn(0) == node.scheduler.sets[1].members[0].snapshot.lsn
         node.assert_backed_up(2)
 
     play(body)

@@ -43,7 +43,7 @@ class World:
             worker=WorkerConfig(partition_count=dice.choice((2, 2, 3))),
             invoker=InvokerConfig(background_check=False),  # it needs real processes
             snapshots=SnapshotsConfig(
-                destination=(folder / "unused").as_uri(),
+                destination="s3://simulated/backup",  # A register holds it, so it must not vary.
                 key_file=folder / "keys" if keys else None,
                 interval_ms=dice.choice((10_000, 900_000, 900_000, None)),
                 records=dice.choice((40, 100_000)),
