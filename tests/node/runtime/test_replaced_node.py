@@ -19,7 +19,8 @@ from perdure.storage.object_store import DirectoryStore
 
 @contextmanager
 def running(folder, disk="data", bucket="bucket", **settings):
-    snapshots = SnapshotsConfig(destination=bucket and (folder / bucket).as_uri())
+    url = bucket and (folder / bucket).as_uri()
+    snapshots = SnapshotsConfig(destination=url, is_turned_off=not bucket)
     node = RunningNode(folder / disk, None, lambda c: replace(c, snapshots=snapshots, **settings))
     node.start()
     try:
