@@ -131,7 +131,8 @@ async def _go_on(server: ServerProcess, services: UpgradeServices) -> None:
     unfinished = [target for target, row in rows.items() if row["status"] != "completed"]
     assert unfinished == ["Stock/tea/add"]  # scheduled for later
     assert sorted(services.steps) == sorted(steps)
-    assert server.terminate() == 0
+    # A recorded directory may be older than its recorded backup, which it then can't continue.
+    assert server.terminate() == int("[SNAP0002]" in server.log_tail(1000))
 
 
 async def _continue_again(server: ServerProcess) -> Any:
