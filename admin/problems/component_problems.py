@@ -503,9 +503,9 @@ PARTS = {
     "scrubs": Component(
         _scrubs,
         "erased data is still in {}",
-        "unpin any set that `perdure erase --status` lists. Otherwise check the free space, the "
-        "snapshots and worker.durability-mode, and that all nodes are up. The node retries "
-        "automatically",
+        "run `perdure erase --status`, which lists any pinned sets and former destinations. "
+        "Otherwise check the free space, the snapshots and worker.durability-mode, and that all "
+        "nodes are up. The node retries automatically",
     ),
     "audit head": Component(
         _audit_head,

@@ -170,6 +170,8 @@ class OwnGeneration:
         self._seen: dict[int, Generation] = {}
         # Receives the generation's store before every write, and raises an error to prevent it.
         self.guard: Callable[[ObjectStore], None] | None = None
+        # Like ``guard``, for a directory whose volume may be missing.
+        self.check_volume: Callable[[ObjectStore], None] | None = None
 
     def find(self) -> Generation:
         """Returns the cluster's generation, or generation 1 if the destination is empty.
@@ -268,8 +270,9 @@ class OwnGeneration:
                 "running, they repeat each other's work: stop one of them. To keep this one, "
                 "give it a new snapshots.destination"
             )
-        if self.guard is not None:
-            self.guard(self.open())
+        for check in (self.check_volume, self.guard):
+            if check is not None:
+                check(self.open())
 
     def find_replacement(self) -> Generation | None:
         """Returns the first generation that a restore has started after this one, if any."""

@@ -4,9 +4,9 @@
 chain.json      a single node's latest run, or a cluster's latest chain; replaced by compare-and-set
 ```
 
-A single node checks it before every write. A restore compares it with the increments, to find out
-whether later work is missing. It isn't encrypted, because it must outlive every key. Everything
-here does blocking I/O.
+A single node checks it before every write, and a cluster before every increment.
+A restore compares it with the increments, to find out whether later work is missing. It isn't
+encrypted, because it must outlive every key. Everything here does blocking I/O.
 """
 
 from contextlib import suppress
@@ -25,6 +25,9 @@ class ChainClaim(Document, frozen=True, kw_only=True):
     """The contents of ``chain.json``. A run is named like the first chain that it would begin."""
 
     chain: str
+    # How often its writer had lost a claim. This tells apart the claims that one writer has left on
+    # a volume and in the empty directory underneath.
+    losses: int = 0
 
 
 class StoredClaim(NamedTuple):
@@ -32,14 +35,16 @@ class StoredClaim(NamedTuple):
 
     chain: str | None
     etag: str | None
+    losses: int = 0
 
 
 def read_claim(store: ObjectStore) -> StoredClaim:
     if (stored := unsealed(store).get(CLAIM_KEY)) is None:
         return StoredClaim(None, None)
     with suppress(SnapshotDamaged, ValueError):
-        run_of(chain := decode(stored.content, ChainClaim, CLAIM_KEY).chain)
-        return StoredClaim(chain, stored.etag)
+        claim = decode(stored.content, ChainClaim, CLAIM_KEY)
+        run_of(claim.chain)
+        return StoredClaim(claim.chain, stored.etag, claim.losses)
     return StoredClaim(None, stored.etag)
 
 

@@ -223,6 +223,17 @@ def test_lost_claim_is_renewed_despite_the_runs_own_backups(node):
     node.claim()
 
 
+def test_return_of_the_original_claim_counts_as_another_loss(node):
+    node.claim()
+    original = node.store.get(CLAIM_KEY).content
+    node.store.delete(CLAIM_KEY)
+    node.claim()
+    node.store.put(CLAIM_KEY, original)
+    node.claim()
+    node.claim()
+    assert node._guard.lost_claims == 2
+
+
 def test_claim_with_an_invalid_chain_is_replaced(node):
     node.store.put(CLAIM_KEY, b'{"fingerprint": "f", "chain": "?"}')
     node.start().claim()
