@@ -45,7 +45,7 @@ class FollowingNode:
     def __init__(self, quorum: SimQuorum, node: NodeId) -> None:
         self.store = AccessStore(quorum.client(node))
         self.gate = Authenticator(
-            Port.INGRESS, AuthMode.AUTO, lambda: self.store.table, quorum.clock, is_local=False
+            Port.INGRESS, AuthMode.AUTO, lambda: self.store.table, quorum.clock, is_local=True
         )
 
     async def change(self, edit: Callable[[Access], Access]) -> None:

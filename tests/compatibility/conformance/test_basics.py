@@ -58,7 +58,13 @@ def test_handler_receives_request_headers(client: ServicesClient) -> None:
 
     headers = response.json()
     assert headers["x-custom"] == "a value"
-    assert headers["authorization"] == "Bearer x"
+    if client.variant.language == "perdure":  # It can report that a header wasn't recorded.
+        assert (headers["x-perdure-withheld"], "authorization" in headers) == (
+            "authorization",
+            False,
+        )
+    else:
+        assert headers["authorization"] == "Bearer x"
     assert headers["x-restate-ingress-path"] == f"/{client.service_name('Basics')}/headers"
     assert "host" not in headers
     assert "connection" not in headers
