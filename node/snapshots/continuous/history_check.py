@@ -82,7 +82,9 @@ def judge(
     verdict = Verdict.OWN
     was_refused = decode_claim(registers.get(WRITER_KEY)).foreign_set == end.set_name
     for meta, lsn, stored in zip(metas, end.lsns, end.leaders, strict=True):
-        if (segment := segment_at(meta, lsn)) is None or stored == TRIMMED:
+        if not meta.chain:
+            verdict = Verdict.PENDING  # These disks predate the partition's first leader.
+        elif (segment := segment_at(meta, lsn)) is None or stored == TRIMMED:
             if was_refused:  # The proof has been trimmed since.
                 return Verdict.FOREIGN
         elif leader_of(segment) != stored:
