@@ -152,7 +152,7 @@ def _restore_from_s3(run: CrashRun, flags: list[str]) -> None:
         created = await asyncio.to_thread(perdure, "snapshots", "create", *admin, "--json")
         sets = (await status())["sets"]
         assert sets[0]["name"] == json.loads(created)["name"]
-        assert len(sets) == 2
+        assert len(sets) in (2, 3)  # The request counts as scheduled only if a set was due.
         run.server.kill()
         return dict(cells)
 
