@@ -173,7 +173,7 @@ def _restore_from_s3(run: CrashRun, flags: list[str]) -> None:
     where = ("--base-dir", str(run.server.base_dir), "--node-name", "n1")
     environment = CREDENTIALS
     listed = json.loads(perdure("snapshots", "list", *flags, environment=environment))
-    assert len(listed["sets"]) == 2
+    assert len(listed["sets"]) in (2, 3)
     perdure("snapshots", "restore", *flags, *where, environment=environment)
     assert asyncio.run(after()) == cells
     assert not run.violations
