@@ -109,7 +109,5 @@ class LagBoundedFaults(FaultInjection):
         world = self._cluster
         controllers = world.controllers()
         is_written = len(controllers) == 1 and world.is_writer(world.backups[controllers[0]])
-        # A set can overtake increments that are being retried, and a successor then needs a set.
-        is_written = is_written and world.backups[controllers[0]]._failure is None
         is_recent = not self._samples or world.loop.time() - self._samples[0][0] < 3
         return is_written and is_recent and world._has_leaders() and world.is_last_set_saved()
