@@ -34,11 +34,15 @@ def named(name: str):
 
 visits = {name: named(name) for name in "abcdefghijklmnop"}
 
+@step
+def note_tour() -> None:
+    open(f"{__file__}.toured", "w").close()
+
 @shop.handler
 async def tour() -> None:
     for name in set(visits):
         await visits[name]()
-    open(f"{__file__}.toured", "w").close()
+    await note_tour()
     await awakeable(bool)
 """
 
