@@ -150,8 +150,11 @@ class HistoryCheck:
         if self.has_passed or (end := await self._repository.call(self._read_end)) is None:
             return
         registers = await self._metadata.scan("")
-        is_begun_here = end.set_ms <= decode_claim(registers.get(WRITER_KEY)).set_ms
-        if await self._judge(end, registers) is Verdict.PENDING and not is_begun_here:
+        claim = decode_claim(registers.get(WRITER_KEY))
+        # A set is claimed before its cut, so only its record or a later claim vouches for it.
+        is_recorded = claim.last_set is not None and claim.last_set.name == end.set_name
+        is_cut_here = is_recorded or end.set_ms < claim.set_ms
+        if await self._judge(end, registers) is Verdict.PENDING and not is_cut_here:
             raise SnapshotsUnavailable("the newest set may hold work that this cluster lacks")
 
     async def _judge(self, end: BackupEnd, registers: Mapping[str, Versioned]) -> Verdict:
