@@ -40,7 +40,7 @@ def test_sealed_snapshots_are_taken_and_restored(tmp_path: Path) -> None:
     finally:
         node.stop()
     claim = bucket / "chain.json"  # unencrypted, because it must outlive every key
-    assert sorted(json.loads(claim.read_bytes())) == ["chain", "fingerprint", "format"]
+    assert sorted(json.loads(claim.read_bytes())) == ["chain", "fingerprint", "format", "losses"]
     contents = [read_unpacked(path) for path in set(bucket.rglob("*")) - {claim} if path.is_file()]
     assert len(contents) > 3
     assert not any(b"Keyed" in each or b"fingerprint" in each for each in contents)
