@@ -149,6 +149,8 @@ class Service(msgspec.Struct, frozen=True, omit_defaults=True):
     stands_in_for: str = ""
     # What the code declares for each setting that an operator has overridden. See ``overrides.py``.
     declared: dict[str, SettingValue] = {}
+    # True if an operator has rolled back from this revision. It then serves only as a last resort.
+    is_withdrawn: bool = False
 
 
 class Function(msgspec.Struct, frozen=True, omit_defaults=True):
