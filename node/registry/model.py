@@ -149,8 +149,6 @@ class Service(msgspec.Struct, frozen=True, omit_defaults=True):
     stands_in_for: str = ""
     # What the code declares for each setting that an operator has overridden. See ``overrides.py``.
     declared: dict[str, SettingValue] = {}
-    # True if an operator has rolled back from this revision. It then serves only as a last resort.
-    is_withdrawn: bool = False
 
 
 class Function(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -189,6 +187,8 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
     unneeded_since_ms: int = 0
     # The services that the program's code no longer has. See ``node/workers/removed_services.py``.
     removed_services: tuple[str, ...] = ()
+    # True if an operator has rolled back from this program version. See ``withdrawal.py``.
+    is_withdrawn: bool = False
 
     @property
     def address(self) -> str:
