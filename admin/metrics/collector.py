@@ -347,6 +347,15 @@ _WORKERS: tuple[Row[NodeStatistics], ...] = (
         "kind",
     ),
     gauge(
+        "perdure_version_failing_handlers",
+        "Handlers that fail clearly more often on a new version than on the last good one. Only "
+        "the leader of partition 0 reports this, for the whole cluster. An HTTP deployment has no "
+        "`program`, and its `version` is its ID.",
+        lambda n: [((each.program, each.version), len(each.failing)) for each in n.rollouts],
+        "program",
+        "version",
+    ),
+    gauge(
         "perdure_host_waiting_invocations",
         "Invocations on this node that are waiting for a host that has no worker for them. "
         f"Reported for the {_HOSTS_MAX} hosts with the longest queues.",

@@ -18,7 +18,14 @@ from perdure.engine.commands.stream_commands import (
     StreamChanged,
     StreamOutcome,
 )
-from perdure.engine.tables.invocations import InvocationOutcome, Result, RunningSteps, Spec, Target
+from perdure.engine.tables.invocations import (
+    InvocationOutcome,
+    Pin,
+    Result,
+    RunningSteps,
+    Spec,
+    Target,
+)
 from perdure.engine.tables.schedules import RunStatus
 
 
@@ -111,6 +118,7 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
     # cancellations, and the duration starts when the invocation was due.
     has_failed: bool = False
     duration_ms: int = 0
+    pin: Pin | None = None
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, InvocationEnded):

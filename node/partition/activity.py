@@ -37,6 +37,7 @@ from perdure.node.partition.invocation_phases import (
     with_waits,
 )
 from perdure.node.partition.outcome_counts import Outcomes
+from perdure.node.partition.version_counts import VersionCounts
 from perdure.proto.step_reports import HANDLER
 
 # Reading a journal entry takes up to 6 us, and larger entries count as several. With this pause per
@@ -55,6 +56,7 @@ class Activity:
         self.history = InvocationHistory(now_ms)
         self.change_feed = ChangeFeed()
         self.outcomes = Outcomes()
+        self.versions = VersionCounts()
         self.hook_events: Counter[tuple[str, str]] = Counter()
         self.rejected_calls: Counter[str] = Counter()  # keyed by rule pattern
         # The number of coalesced runs and of the calls in them, keyed by ``Service/handler``.
@@ -81,6 +83,7 @@ class Activity:
                 if type(action) is InvocationEnded and action.spec is not None:
                     target = action.spec.target
                     self.outcomes.add(target, action, action.id in awaited, store.time_ms)
+                    self.versions.add_end(target, action)
                     self._add_to_history(store, action)
                 elif type(action) is HookCalled:
                     self.hook_events[action.hook, action.event] += 1

@@ -16,6 +16,7 @@ from perdure.admin.api.http.totals_history import TotalsHistory
 from perdure.admin.maintenance.cluster_access import ClusterAccess
 from perdure.admin.problems.checks.scheduling import BackgroundChecks
 from perdure.admin.problems.node_components import NodeComponents
+from perdure.admin.rollouts.judge import Judge
 from perdure.admin.sql.query_service import QueryService
 from perdure.core.clock import Clock
 from perdure.core.ids import InvocationId
@@ -34,6 +35,7 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     cluster: ClusterAccess
     checks: BackgroundChecks
     forwarder: LeaderForwarder
+    judge: Judge
     # Returns the URL of the admin port, once it is listening.
     admin_url: Callable[[], str]
     shared: SharedResults = msgspec.field(default_factory=SharedResults)

@@ -1,0 +1,40 @@
+"""Warns of the new versions that fail clearly more often than the last good ones."""
+
+import shlex
+from collections.abc import Iterable, Iterator
+
+from perdure.admin.problems.problem_text import compose, link, linked_problem, list_spans
+from perdure.admin.problems.problem_types import Problem, Severity, Spans
+from perdure.admin.rollouts.findings import FailingHandler, Rollout
+
+
+def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
+    """Yields a warning for each version that has failing handlers."""
+    for rollout in rollouts:
+        if not rollout.failing:
+            continue
+        version = link("deployment", rollout.deployment, rollout.version)
+        subject = (
+            compose("version {} of {}", version, rollout.program)
+            if rollout.program
+            else compose("deployment {}", version)
+        )
+        handlers = list_spans(map(_describe, rollout.failing))
+        advice = compose("deploy a fix")
+        if rollout.previous_version is not None:
+            target = shlex.quote(rollout.previous_version)
+            advice = compose("deploy a fix, or run `perdure rollback {}`", target)
+        yield linked_problem(
+            Severity.WARNING, compose("the new {} is failing: {}", subject, handlers), advice
+        )
+
+
+def _describe(failing: FailingHandler) -> Spans:
+    name, now, before = failing.handler, failing.now, failing.before
+    former = f"{before.troubled} of {before.calls}" if before.calls else "no calls"
+    return compose(
+        "{} in {} calls ({} before)",
+        link("service", name) if "/" in name else name,
+        f"{now.troubled} of {now.calls}",
+        former,
+    )

@@ -1,0 +1,1 @@
+"""Judges each new version by comparing its failures with those of the last good one."""
