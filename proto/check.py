@@ -43,6 +43,8 @@ class StoredSchedule(msgspec.Struct, frozen=True, tag="schedule"):
     # The target, written as in an ingress URL.
     call: str
     input: bytes
+    # The input declaration of the client that created it. See ``input_declarations.py``.
+    declaration: str = ""
 
 
 Item = StoredJournal | StoredState | StoredSchedule

@@ -1,7 +1,7 @@
 """How a sender declares its input, and how a worker asks to wait for code that can read it."""
 
 SENDER_HEADER = "x-perdure-sender-input"
-"""The input declaration in the code of a send's caller, as ``NAMES:CHECKSUM``."""
+"""The input declaration in the code of a caller, as ``NAMES:CHECKSUM``."""
 TYPED_CALLER_HEADER = "x-perdure-typed-caller"
 """Marks a call from Python, which expects the result to have the types that were returned."""
 NEEDS_NEW_CODE = 573

@@ -106,7 +106,7 @@ def make_invoke(
     Raises:
         BadRequest, MethodNotAllowed: The request is invalid.
     """
-    kind, fields = route.handler.kind, _read_headers(call, route, request)
+    kind, fields = route.handler.kind, _read_headers(route, request)
     idempotency_key = fields.get("idempotency-key")
     if kind == HandlerKind.WORKFLOW_RUN and not route.reusable_kind:
         idempotency_key = _drop_automatic_key(idempotency_key)
@@ -148,13 +148,13 @@ def make_invoke(
     return made
 
 
-def _read_headers(call: Call, route: Route, request: HttpRequest) -> dict[str, str]:
+def _read_headers(route: Route, request: HttpRequest) -> dict[str, str]:
     fields = combine(request.headers)
-    # The sender's declaration is worth storing only if the send may have to wait for new code.
-    if SENDER_HEADER in fields:
-        may_wait = call.is_send and QUERY_HEADER not in fields and route.inputs
-        if not may_wait or is_same(fields[SENDER_HEADER], route.inputs[-1].declared):
-            del fields[SENDER_HEADER]
+    # The sender's declaration is worth storing only if it differs from the handler's.
+    if SENDER_HEADER in fields and (
+        not route.inputs or is_same(fields[SENDER_HEADER], route.inputs[-1].declared)
+    ):
+        del fields[SENDER_HEADER]
     return fields
 
 

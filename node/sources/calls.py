@@ -112,7 +112,7 @@ class RecordCalls:
         """Builds the command for an outbox row, which has the options of an ordinary send."""
         _check_send(callee, options)
         headers, inputs = [*record.headers], callee.route.inputs
-        # The sender's declaration is worth storing only if the call may have to wait for new code.
+        # The sender's declaration is worth storing only if it differs from the handler's.
         if options.declaration and inputs and not is_same(options.declaration, inputs[-1].declared):
             headers.append((SENDER_HEADER, options.declaration))
         flow = read_flow(options.scope, options.limit_key, dict(headers).get(PRIORITY_HEADER))

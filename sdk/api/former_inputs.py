@@ -1,7 +1,4 @@
-"""Maps an input that was written for an earlier signature to the handler's current parameters.
-
-This module is imported only when a deployment has changed the signature of a call in flight.
-"""
+"""Maps an input that was written for another signature to the handler's current parameters."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -18,8 +15,36 @@ from perdure.sdk.serialization.json_text import split_object
 from perdure.sdk.serialization.markers import marker_of
 from perdure.sdk.serialization.signature import PLAIN_RULES, Signature, checked
 
+_BAD_REQUEST = 400
 _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 """The suffix of the ``declare_input`` string for a handler that takes raw ``bytes``, not JSON."""
+
+
+def list_names(declared: str) -> list[str]:
+    """Returns the parameter names in an input declaration (see ``declare_input``)."""
+    return [unquote(name) for name in declared.partition(":")[0].split(",") if name]
+
+
+def check_sender_names(signature: Signature, declared: str, payload: bytes) -> None:
+    """Rejects an input if the handler seems to have another name for one of its arguments.
+
+    The value would be ignored, and the parameter would get its default. ``declared`` describes the
+    sender's signature, which may be older or newer than the handler's.
+
+    Raises:
+        TerminalError: The sender passes an unknown argument, and lacks one of the handler's.
+    """
+    names = list_names(declared)
+    lacking = [name for name in signature.arguments if name not in names]
+    if len(names) < 2 or not lacking or not payload.startswith(b"{"):
+        return  # a single argument is sent without its name
+    found = checked("the body", partial(split_object, payload))
+    if unknown := [name for name in names if name in found and name not in signature.arguments]:
+        raise TerminalError(
+            f"the caller passes {', '.join(unknown)}, but the handler has {', '.join(lacking)} "
+            "instead, which looks like a rename",
+            code=_BAD_REQUEST,
+        )
 
 
 def read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:
@@ -29,8 +54,7 @@ def read_former(signature: Signature, declared: str, payload: bytes) -> dict[str
     if the input can't be safely mapped to the current parameters.
     """
     arguments, is_plain = signature.arguments, signature.content_type == BINARY
-    quoted, _, types = declared.partition(":")
-    names, fields = [unquote(name) for name in quoted.split(",") if name], types.partition(":")[2]
+    names, fields = list_names(declared), declared.partition(":")[2].partition(":")[2]
     was_plain = declared.endswith(_PLAIN)
     is_single = len(names) == len(arguments) == 1
     if (is_single or names == [*arguments]) and was_plain == is_plain:

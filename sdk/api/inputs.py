@@ -18,7 +18,7 @@ from perdure.proto.frames import MessageType
 from perdure.proto.input_declarations import NEEDS_NEW_CODE, SENDER_HEADER, is_same
 from perdure.sdk.api.batch_inputs import advise_on_batch, is_batch
 from perdure.sdk.api.encoded_inputs import decode_input
-from perdure.sdk.api.former_inputs import read_former
+from perdure.sdk.api.former_inputs import check_sender_names, read_former
 from perdure.sdk.errors import RetryLater, TerminalError, UndecodablePayload, UntypedValue
 from perdure.sdk.runtime.default_values import DefaultValues, defaults_of
 from perdure.sdk.runtime.payloads import refuse
@@ -80,12 +80,16 @@ def declared_by(handler: "Handler[..., Any]") -> str:
 
 @lru_cache(maxsize=4096)
 def sender_headers(handler: "Handler[..., Any]") -> Mapping[str, str]:
-    """Returns the header with which a send to a plain service declares its input.
+    """Returns the header with which a send declares its input.
 
-    Any call with a previous signature has it too, so that the callee can choose its definition.
+    A send to a plain service always has it, so that it can wait for new code. Any call has it if it
+    names its arguments, so that the callee can notice a rename, or if it has a previous signature,
+    so that the callee can choose its definition.
     """
-    is_plain = handler.kind is None and not handler.service_name.startswith("perdure.")
-    if not (is_plain or handler.definition_name):
+    is_useful = handler.kind is None or len(handler.signature.arguments) > 1
+    if not (
+        handler.definition_name or (is_useful and not handler.service_name.startswith("perdure."))
+    ):
         return {}
     try:
         return {SENDER_HEADER: ":".join(declared_by(handler).split(":")[:2])}
@@ -168,8 +172,10 @@ def _decode(
             raise _explain(handler, attempt, payload, failure) from failure.__cause__
     declared = attempt.start.declared_input
     try:
-        if older := _find_older_sender(handler, attempt):
-            return signature.complete(read_former(signature, older, payload))
+        if len(signature.arguments) > 1 and (sent := _read_sender(attempt)):
+            check_sender_names(signature, sent, payload)
+            if _is_older_sender(handler, attempt, sent):
+                return signature.complete(read_former(signature, sent, payload))
         if declared and not is_same(declared, declared_by(handler)):
             declared = _choose_declaration(handler, attempt, declared)
             if not is_same(declared, declared_by(handler)):
@@ -178,7 +184,7 @@ def _decode(
     except TerminalError as failure:
         if payload.startswith(_ENCODED):
             refuse(UndecodablePayload(_NO_CODEC))
-        sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
+        sent = _read_sender(attempt)
         is_foreign = sent and not is_same(sent, declared_by(handler))
         if is_foreign and handler.kind is None and attempt.journal.peek() is None:
             name = f"{handler.service_name}/{handler.name}"
@@ -197,25 +203,29 @@ def _explain(
     return explain_input(handler.signature, payload, failure, advice)
 
 
-def _find_older_sender(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> str | None:
-    """Returns the sender's declaration if it has only the first of the handler's parameters.
+def _read_sender(attempt: "HandlerAttempt") -> str:
+    """Returns the sender's declaration. The ingress omits one that equals the registered one."""
+    return attempt.journal.read_all_headers().get(SENDER_HEADER, "")
+
+
+def _is_older_sender(handler: "Handler[..., Any]", attempt: "HandlerAttempt", sent: str) -> bool:
+    """Returns whether the sender has only the first of the handler's several parameters.
 
     A single argument is sent without its name, so a dictionary could pass for several arguments.
     """
     signature, run = handler.signature, attempt.start.run
-    if len(signature.arguments) < 2 or len(signature.required) > 1:
-        return None
+    if unquote(sent.partition(":")[0]) != next(iter(signature.arguments)):
+        return False
     if (run and run.continued_lsn) or is_batch(handler):
-        return None  # the input doesn't come from that sender alone
-    sent = attempt.journal.read_all_headers().get(SENDER_HEADER, "")
-    return sent if unquote(sent.partition(":")[0]) == next(iter(signature.arguments)) else None
+        return False  # the input doesn't come from that sender alone
+    return len(signature.required) < 2
 
 
 def _choose_declaration(
     handler: "Handler[..., Any]", attempt: "HandlerAttempt", accepted: str
 ) -> str:
     """Returns the sender's declaration if this code has caught up with it, or else ``accepted``."""
-    sent = attempt.journal.read_all_headers().get(SENDER_HEADER)
+    sent = _read_sender(attempt)
     run = attempt.start.run
     if not sent or (run and run.number) or is_batch(handler):
         return accepted  # the input doesn't come from that sender alone

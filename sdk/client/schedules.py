@@ -11,6 +11,7 @@ from perdure.proto.schedule_origin import FROM_CLIENT_HEADER
 from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.encoded_inputs import encode_input
 from perdure.sdk.api.handlers import BoundHandler, Handler
+from perdure.sdk.api.inputs import sender_headers
 from perdure.sdk.api.schedule_shorthands import to_schedule
 from perdure.sdk.api.schedule_zones import warn_of_missing_zone
 from perdure.sdk.api.schedules import Schedule, schedule_text
@@ -161,6 +162,8 @@ class Schedules:
         if content := handler.signature.encode(args, kwargs):
             fields["input"], headers = _embed_input(handler, content, self._client.payloads)
             fields["headers"] |= headers
+        if len(handler.signature.arguments) > 1:
+            fields["headers"] |= sender_headers(handler)
         return msgspec.json.encode(fields)
 
 

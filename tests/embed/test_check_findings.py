@@ -1,6 +1,7 @@
 """The check finds what new code can't read, and passes once its remedy has been applied."""
 
 import ast
+from datetime import timedelta
 from itertools import count
 from textwrap import dedent
 
@@ -8,7 +9,7 @@ import msgspec
 import pytest
 from tests.support.edited_shop import BODY, EDITS, KEPT, load_release
 
-from perdure import App
+from perdure import App, Service
 from perdure.admin.api.objects import state_scan
 from perdure.cli.development.check_report import Report, show_summary
 from perdure.embed.check.failures import FailureCheck
@@ -319,3 +320,36 @@ def test_report_escapes_the_names_of_skipped_values(releases, monkeypatch, capsy
     failures = FailureCheck(releases.checker.app)
     show_summary(Report([], [], leftovers, releases.checker.counts, releases.coverage, failures))
     assert r"title\x07\x9b\u202e\r\n forged in Cart/secret" in capsys.readouterr().err
+
+
+def _serve_accounts(function, previous=None):
+    accounts = Service("Accounts", elsewhere=True)
+    declared = accounts.handler(name="clean_up")(function)
+    if previous is not None:
+        declared.previous(previous)
+    return App(accounts), declared
+
+
+async def _with_dry_run(days: int, dry_run: bool = False) -> None: ...
+async def _with_preview(days: int, preview: bool = False) -> None: ...
+async def _with_both(days: int, dry_run: bool = False, preview: bool = False) -> None: ...
+
+
+def test_renamed_argument_breaks_callers_and_schedules(releases):
+    app, clean_up = _serve_accounts(_with_dry_run)
+    releases.durable.serve(app)
+    releases.durable.client.schedules.create("nightly", timedelta(days=1), clean_up, 90, True)
+    services = releases.request("GET", "/services")["services"]
+
+    def check(*definitions):
+        app, _ = _serve_accounts(*definitions)
+        checker = Checker(app)
+        with guard.paused():
+            releases.durable._do(check_server(checker, releases.durable._engine.admin))
+        return [*find_changes(app, services, []), *checker.findings]
+
+    change, schedule = check(_with_preview)
+    assert "dry_run was removed and preview was added" in change.text
+    assert "1 schedule can't run" in describe(schedule)
+    assert not check(_with_both)
+    assert not check(_with_preview, _with_dry_run)

@@ -19,6 +19,7 @@ from perdure.engine.tables.schedules import split_schedule_key
 from perdure.node.invoker.protocol.journal_replay import read_replay
 from perdure.node.registry.catalogue import Catalogue
 from perdure.proto.check import StoredJournal, StoredSchedule, StoredState
+from perdure.proto.input_declarations import SENDER_HEADER
 
 # A page is read without yielding to the event loop, so it has to be small.
 STATE_PAGE_VALUES_MAX = 1_000
@@ -86,7 +87,8 @@ def read_schedules(store: PartitionStore) -> Iterator[StoredSchedule]:
             may_run = row.next_ms or row.look_at_ms or row.paused_at_ms or row.queued
             if may_run and not row.definition.is_from_code:
                 name = split_schedule_key(key)
-                yield StoredSchedule(name, row.definition.call, row.definition.input)
+                sent = dict(row.definition.headers).get(SENDER_HEADER, "")
+                yield StoredSchedule(name, row.definition.call, row.definition.input, sent)
         lower = store.schedules.after(rows[-1][0])
 
 

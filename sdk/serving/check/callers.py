@@ -7,6 +7,7 @@ import msgspec
 
 from perdure.core.escaping import escape
 from perdure.proto.check import Finding, RegisteredHandler, RegisteredService
+from perdure.sdk.api.former_inputs import list_names
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.inputs import METADATA, declared_by
 from perdure.sdk.serving.base_app import BaseApp
@@ -52,10 +53,21 @@ def compare_service(app: BaseApp, old: RegisteredService) -> Iterator[Change]:
             yield Change(target, f"{target} was removed", remedy)
             continue
         definitions = (handler, *handler.previous_definitions)
-        narrowed = [[*_narrowed(registered, _describe_input(each))] for each in definitions]
-        if all(narrowed):  # a previous definition takes the calls that only it can read
-            remedy = remedies.accept_old_input(handler)
-            yield from (Change(target, f"{target}: {each}", remedy) for each in narrowed[0])
+        changes = [[*_compare_input(target, registered, each)] for each in definitions]
+        if all(changes):  # a previous definition takes the calls that only it can read
+            yield from changes[0]
+
+
+def _compare_input(target: str, old: RegisteredHandler, new: Handler[..., Any]) -> Iterator[Change]:
+    """Yields the reasons why a definition can't read the input of existing callers."""
+    before, after = list_names(old.metadata.get(METADATA, "")), [*new.signature.arguments]
+    gone = ", ".join(name for name in before if name not in after)
+    added = ", ".join(name for name in after if name not in before)
+    if gone and added and len(before) > 1 and len(after) > 1:  # a single argument has no name
+        text = f"{target}: {gone} was removed and {added} was added, which looks like a rename"
+        yield Change(target, text, remedies.keep_argument_names(new))
+    for text in _narrowed(old, _describe_input(new)):
+        yield Change(target, f"{target}: {text}", remedies.accept_old_input(new))
 
 
 def _describe_input(handler: Handler[..., Any]) -> Document:
@@ -91,16 +103,8 @@ def _schema_for(old: RegisteredHandler, handler: Document) -> Document:
     still send a bare ``item``, so only that argument's schema applies.
     """
     schema: Document = handler["input"]["jsonSchema"]
-    first, *others = _arguments(handler["metadata"])
-    had_one = len(_arguments(old.metadata)) == 1
+    first, *others = list_names(handler["metadata"][METADATA])
+    had_one = len(list_names(old.metadata.get(METADATA, ""))) < 2  # other SDKs list no names
     if not others or not had_one or not {first}.issuperset(schema["required"]):
         return schema
     return {**schema["properties"][first], "$defs": schema.get("$defs", {})}
-
-
-def _arguments(metadata: dict[str, str]) -> list[str]:
-    """Returns the argument names that perdure's SDK lists in a handler's metadata.
-
-    The result is ``[""]`` if none are listed, as with other SDKs.
-    """
-    return metadata.get(METADATA, "").partition(":")[0].split(",")

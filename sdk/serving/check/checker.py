@@ -26,6 +26,7 @@ from perdure.proto.check import (
     Survey,
 )
 from perdure.proto.frames import MessageType, encode_frame
+from perdure.proto.input_declarations import SENDER_HEADER
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.field_numbers import (
@@ -223,7 +224,8 @@ def _record_next_run(schedule: StoredSchedule) -> Recording:
     # the code rather than on the caller.
     start = wire.number(START_KNOWN_ENTRIES, 1) + wire.text(START_KEY, "/".join(key))
     start += wire.data(START_DECLARED_INPUT, b"")
-    entry = wire.headers(INPUT_HEADERS, {SCHEDULE_HEADER: schedule.name})
+    headers = {SCHEDULE_HEADER: schedule.name, SENDER_HEADER: schedule.declaration}
+    entry = wire.headers(INPUT_HEADERS, headers)
     entry += wire.value(INPUT_VALUE, schedule.input)
     frames = encode_frame(MessageType.START, start) + encode_frame(MessageType.INPUT_COMMAND, entry)
     return Recording(service, handler, PROTOCOL_MAX, frames, has_begun=False)

@@ -127,6 +127,10 @@ def accept_old_state(attribute: str = "field", *, is_mapping: bool = False) -> s
     )
 
 
+def keep_argument_names(handler: Handler[..., Any]) -> str:
+    return keep_definition(handler, "Keep the old arguments until no caller passes them, or keep")
+
+
 def accept_old_input(handler: Handler[..., Any]) -> str:
     return keep_definition(handler, "Give new arguments and fields a default, or keep")
 

@@ -274,6 +274,24 @@ def test_other_objects_hold_named_arguments(sender, run):
     assert _send_from(sender, arguments, run) == [*arguments.values()]
 
 
+def _renamed_option(filters: dict | None = None, preview: bool = False) -> Any: ...
+
+
+def _extra_option(filters: dict | None = None, dry_run: bool = False, limit: int = 0) -> Any: ...
+
+
+def test_unknown_argument_is_ignored_unless_its_sender_may_mean_another() -> None:
+    assert _send_from(_extra_option, {"limit": 1}) == [None, False]
+    assert _send_from(_renamed_option, {"stray": 1}) == [None, False]
+    handler, payload = _handler(_filters_and_more), b'{"preview": true}'
+    assert _attempt(handler, payload, None).value.content == b"[null,false]"
+    sent = sender_headers(_handler(_renamed_option))
+    headers = [pb.Header(key=k, value=v) for k, v in sent.items()]
+    assert (
+        "looks like a rename" in _attempt(handler, payload, None, headers=headers).failure.message
+    )
+
+
 def test_fields_that_no_code_has_declared_are_ignored() -> None:
     """Such as those of a webhook. Earlier versions declared no names of fields at all."""
     now = _handler(_mail(MailToOther))
