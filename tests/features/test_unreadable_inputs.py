@@ -26,6 +26,7 @@ from perdure import (
     step,
 )
 from perdure.cli.main import run
+from perdure.sdk.api.inputs import sender_headers
 
 pytestmark = pytest.mark.slow
 
@@ -169,7 +170,9 @@ def test_stored_schedule_is_judged_only_if_it_changes(tmp_path):
             httpx.AsyncClient(base_url=engine.admin_url, trust_env=False) as http,
         ):
             await engine.call(service.handlers["plan"], "1500")
-            bodies = [{**NIGHTLY, "input": {"limit": "1500"}, "cron": each} for each in crons]
+            headers = sender_headers(service.handlers["report"])  # as an upgraded client adds it
+            fields = {**NIGHTLY, "input": {"limit": "1500"}, "headers": headers}
+            bodies = [{**fields, "cron": each} for each in crons]
             return [(await http.put("/perdure/schedules/a", json=b)).status_code for b in bodies]
 
     assert asyncio.run(start(older_service(), "@daily")) == [200]

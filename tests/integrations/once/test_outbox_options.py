@@ -11,6 +11,7 @@ from opentelemetry import trace
 from tests.integrations.once import outbox_app as app
 from tests.integrations.once.outbox_app import OutboxSignup, OutboxStock, confirm, received
 from tests.sdk import connected_processes as processes
+from tests.support import renamed_arguments as renamed
 from tests.support.polling import wait_for
 
 from perdure import (
@@ -232,3 +233,13 @@ def test_row_waits_for_its_host(servers, tmp_path):
         with processes.worker_on_host(program, node, "two"):
             assert late.result() == "two"
     server.query(f"drop table {table}")
+
+
+def test_renamed_argument_is_not_dropped(durable, db):
+    durable.serve(renamed.Account)
+    outbox.send(db, renamed.OldAccount("a").close, 90, dry_run=True)
+    db.commit()
+    durable.advance()
+    (run,) = durable.client.list()
+    with pytest.raises(TerminalError, match=renamed.RENAME):
+        run.result()
