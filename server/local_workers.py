@@ -146,4 +146,5 @@ def start_local_workers(
         group.fetch_environment = fetch_environment
     programs.on_new = on_new
     group.on_crash = on_crash
+    group.data_directory = node.config.base_dir
     workers.start(group, programs)

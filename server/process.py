@@ -5,9 +5,7 @@ safe because all acknowledged work is in the log, which is replayed on the next 
 """
 
 import asyncio
-import os
 import signal
-import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -20,6 +18,7 @@ from perdure.core.clock import SystemClock
 from perdure.core.errors import NodeReplaced, PerdureError
 from perdure.core.limits import REPEATED_SIGNAL_MS
 from perdure.core.output_queue import flush_output, queue_stderr
+from perdure.core.processes.own_release import restart
 from perdure.core.task_supervisor import RestartRequested, Supervisor
 from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
@@ -83,7 +82,7 @@ def run(
     )
     if code is None and not sibling_sockets and machine is None:
         flush_output()
-        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+        restart()
     return 1 if code is None else code  # an engine process is restarted by its supervisor
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import lmdb
 
 from perdure.core.processes.child_process import arm_lifeline, start_child
+from perdure.core.processes.own_release import find_python
 from perdure.storage.blocks import BlockDamaged, is_block, unpack
 from perdure.storage.lmdb_lock import lock_file_in_memory
 
@@ -28,7 +29,7 @@ async def find_damage(folder: Path) -> str | None:
     The file must be closed. Returns None if no corruption is found, or if the check fails for an
     unrelated reason, such as running out of memory.
     """
-    command = (sys.executable, "-P", "-m", __name__, str(folder))
+    command = (find_python(), "-P", "-m", __name__, str(folder))
     # asyncio's subprocesses would fork this process under older versions of uvloop.
     reader, writer = os.pipe()
     with os.fdopen(reader, "rb") as pipe:

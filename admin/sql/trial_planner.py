@@ -13,6 +13,7 @@ import sys
 from collections.abc import AsyncGenerator
 from enum import Enum
 
+import perdure
 from perdure.core.errors import PerdureError, QueryTooLarge, QueryUnavailable
 from perdure.core.limits import (
     MIB,
@@ -22,12 +23,15 @@ from perdure.core.limits import (
 )
 from perdure.core.processes.child_process import start_child
 from perdure.core.processes.memory import resident_bytes_of
+from perdure.core.processes.own_release import find_python
 from perdure.core.timer import Timer
 
 # A statement is sent after its length, which takes this many bytes.
 LENGTH_BYTES = 4
 # How often both processes check the child's resource use during a trial.
 CHECK_INTERVAL_S = 0.01
+# The child's exit code if its version of perdure isn't the node's.
+EXIT_OTHER_VERSION = 3
 
 _MODULE = "perdure.admin.sql.trial_process"
 # Starting the child takes up to a second, so it is reused until it has been idle for this long.
@@ -120,7 +124,7 @@ class _Process:
         with theirs, contextlib.ExitStack() as on_error:
             on_error.enter_context(ours)
             self._child = start_child(
-                [sys.executable, "-P", "-m", _MODULE, str(partition_count)],
+                [find_python(), "-P", "-m", _MODULE, str(partition_count), perdure.__version__],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -163,7 +167,12 @@ class _Process:
 
     async def _wait_until_started(self) -> None:
         if await self._receive() is not Response.READY:
-            raise _unavailable(f"`python -m {_MODULE}` exited with code {self._kill()}")
+            if (code := self._kill()) == EXIT_OTHER_VERSION:
+                raise QueryUnavailable(
+                    f"this node runs perdure {perdure.__version__}, which is no longer installed, "
+                    "so it can't plan statements: restart the node"
+                )
+            raise _unavailable(f"`python -m {_MODULE}` exited with code {code}")
         self._resident_bytes_max = self._resident_bytes() + QUERY_PLAN_MEMORY_BYTES
 
     async def _send(self, statement: str) -> None:

@@ -5,6 +5,7 @@ while the main thread stands in for the node's event loop and measures how long 
 """
 
 import contextlib
+import os
 import resource
 import signal
 import socket
@@ -12,8 +13,14 @@ import sys
 import threading
 import time
 
+import perdure
 from perdure.admin.sql.execution import plan
-from perdure.admin.sql.trial_planner import CHECK_INTERVAL_S, LENGTH_BYTES, Response
+from perdure.admin.sql.trial_planner import (
+    CHECK_INTERVAL_S,
+    EXIT_OTHER_VERSION,
+    LENGTH_BYTES,
+    Response,
+)
 from perdure.core.executor import start_thread
 from perdure.core.limits import QUERY_PLAN_BLOCKING_MS, QUERY_PLAN_CPU_MS, QUERY_PLAN_MEMORY_BYTES
 from perdure.core.processes.child_process import arm_lifeline
@@ -77,4 +84,6 @@ def _plan(statement: str, partition_count: int, done: threading.Event) -> None:
 
 
 if __name__ == "__main__":
+    if sys.argv[2:] not in ([], [perdure.__version__]):  # release 0.13.0 passes no version
+        os._exit(EXIT_OTHER_VERSION)  # closes the socket no sooner than it sets the exit code
     main(int(sys.argv[1]))

@@ -16,13 +16,14 @@ from urllib.parse import urlsplit
 import msgspec
 
 from perdure.admin.ui.bundler import FIRST, join_modules
+from perdure.core import own_files
 from perdure.web.codec_interface import Headers
 
 ROOT = "/ui/"
-_STATIC = Path(__file__).with_name("static")
+_STATIC = "admin/ui/static"
 _FILES = f"{ROOT}static/"
 # A link to docs/. The wheel includes the pages as well.
-_MANUAL = Path(__file__).with_name("manual")
+_MANUAL = "admin/ui/manual"
 _MANUAL_PAGES = f"{ROOT}manual/all.json"
 _MANUAL_PAGE = re.compile(rf"{ROOT}manual/(llms\.txt|(?:[\w-]+/)*[\w-]+\.md)")
 _DIGEST_CHARS = 12
@@ -107,7 +108,7 @@ class Site:
         if path == _MANUAL_PAGES:
             return _manual_pages(headers)
         if (page := _MANUAL_PAGE.fullmatch(path)) is not None:
-            return _manual_page(_MANUAL / page[1], headers)
+            return _manual_page(page[1], headers)
         return self._page(path.removeprefix(ROOT), headers) if path.startswith(ROOT) else None
 
     def _page(self, location: str, headers: Headers) -> StaticResponse:
@@ -115,7 +116,7 @@ class Site:
 
         The page has preload links for the route's bundles and data, so that they load in parallel.
         """
-        changed_at = _changed_at(_STATIC)
+        changed_at = 0 if own_files.is_held() else _changed_at(own_files.ROOT / _STATIC)
         if self._files is None or self._files.changed_at != changed_at:
             self._files = _read_files(changed_at)
             self._compressed.clear()
@@ -156,9 +157,9 @@ class Site:
 
 def _read_files(changed_at: int) -> _Files:
     contents = {
-        path.relative_to(_STATIC).as_posix(): path.read_bytes()
-        for path in sorted(_STATIC.rglob("*"))
-        if path.suffix in _TYPES
+        path: own_files.read_file(f"{_STATIC}/{path}")
+        for path in own_files.list_files(_STATIC)
+        if Path(path).suffix in _TYPES
     }
     sources = {
         path: content.decode()
@@ -215,17 +216,18 @@ def _shown_module(
 def _manual_pages(headers: Headers) -> StaticResponse:
     """Returns the entire manual as a JSON map of page names to Markdown, for searching."""
     pages = {
-        path.relative_to(_MANUAL).with_suffix("").as_posix(): path.read_text()
-        for path in sorted(_MANUAL.rglob("*.md"))
+        path.removesuffix(".md"): own_files.read_file(f"{_MANUAL}/{path}").decode()
+        for path in own_files.list_files(_MANUAL)
+        if path.endswith(".md")
     }
     own = [(b"content-type", b"application/json"), (b"cache-control", b"no-cache")]
     return _compressible(msgspec.json.encode(pages), own, headers)
 
 
-def _manual_page(path: Path, headers: Headers) -> StaticResponse:
+def _manual_page(path: str, headers: Headers) -> StaticResponse:
     """Returns one page of the manual as Markdown."""
     try:
-        text = path.read_bytes()
+        text = own_files.read_file(f"{_MANUAL}/{path}")
     except OSError:
         return _text(404, b"the manual has no such page")
     kind = (b"content-type", b"text/markdown; charset=utf-8")

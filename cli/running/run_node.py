@@ -19,6 +19,7 @@ from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import PerdureError, SnapshotForeign
+from perdure.core.processes.own_release import outlive_release, pin_path
 from perdure.core.processes.ready_pipe import write_ready
 from perdure.core.unix_sockets import ADMIN_SOCKET
 from perdure.node.config.ignored_settings import Ignored, check_ignored, find_too_late, server_mode
@@ -66,6 +67,8 @@ def serve(
     # Check this up front, or the supervisor would keep restarting processes that can't start.
     check_lmdb_build()
     config, mode = loaded.config, server_mode(loaded.config)
+    outlive_release(handlers.program if handlers else "")
+    config = msgspec.structs.replace(config, base_dir=pin_path(config.base_dir))
     exposure = Risk.DATA if _creates_data(config, mode) else Risk.NONE
     _warn(check_ignored(loaded, mode, exposure, has_program=handlers is not None))
 

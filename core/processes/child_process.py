@@ -147,12 +147,13 @@ def start_child(
     stderr: int | None = None,
     env: Mapping[str, str] | None = None,
     inherits_env: bool = True,
+    directory: str = "",
 ) -> Child:
     """Starts a command in a new session, where Ctrl-C doesn't reach it.
 
     The command should call ``arm_lifeline`` first. The child inherits this process's environment
     (unless ``inherits_env`` is false) and any hash seed that this process was given, plus the
-    variables in ``env``.
+    variables in ``env``. It starts in ``directory``, or else in this process's working directory.
 
     Raises:
         OSError: The process can't be started. See ``is_shortage``.
@@ -170,6 +171,7 @@ def start_child(
             stderr=stderr,
             pass_fds=(*pass_fds, theirs),
             start_new_session=True,
+            cwd=directory or None,
             env={**inherited, **python_path(), **seed, **(env or {}), _VARIABLE: identity},
         )
         lifeline.attach(popen.pid)

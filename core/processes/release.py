@@ -14,7 +14,7 @@ from typing import Self
 
 import msgspec
 
-from perdure.core.import_path import python_path
+from perdure.core.processes.links import Links, find_links, read_python_path
 
 _VARIABLE = "_PERDURE_RELEASE"
 
@@ -29,6 +29,12 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     """The supervisor's interpreter, with its links unresolved."""
     python_path: str = ""
     """The supervisor's ``PYTHONPATH``, with its links unresolved."""
+    program: str = ""
+    """The program's file or module, as the supervisor names it."""
+    links: Links = Links()
+    """The links through which the supervisor was started."""
+    directory: str = ""
+    """The real location of the working directory, if a link leads to it."""
     targets: dict[str, str] = {}
     """The real location of each path that passes through a link."""
     package: str = ""
@@ -41,23 +47,38 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the release that the links to a file or module point to now.
 
         Raises:
-            OSError: The working directory has been deleted.
+            OSError: The working directory had been deleted when the links were first found.
         """
-        path = program.partition(":")[0]
-        search_path = python_path().get("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
-        folders = [*filter(None, [*search_path.split(os.pathsep), *sys.path])]
-        is_file = path.endswith(".py")
-        real = {each: os.path.realpath(each) for each in folders + [path] * is_file}
-        # A virtual environment's interpreter is a link too, which leads out of the environment.
-        prefix, *names = sys.executable.rsplit(os.sep, 2)
-        real[sys.executable] = os.path.join(os.path.realpath(prefix or os.sep), *names)
-        targets = {each: real[each] for each in real if real[each] != os.path.abspath(each)}
-        package = "" if is_file else _find_linked_package(path, [os.curdir, *folders])
         return cls(
-            python_path=search_path,
+            python_path=read_python_path(),
+            program=program.partition(":")[0],
+            links=find_links(program),
+        ).follow_again()
+
+    def follow_again(self) -> Self:
+        """Returns the release that the same links point to now."""
+        links, path = self.links, self.program
+        folders = [*filter(None, [*self.python_path.split(os.pathsep), *links.folders])]
+        is_file = path.endswith(".py")
+        real = {each: links.follow(each) for each in folders + [path] * is_file}
+        # A virtual environment's interpreter is a link too, which leads out of the environment.
+        prefix, *names = self.python.rsplit(os.sep, 2)
+        real[self.python] = os.path.join(links.follow(prefix or os.sep), *names)
+        targets = {
+            each: target
+            for each, target in real.items()
+            if target != os.path.abspath(os.path.join(links.directory, each))
+        }
+        directory = links.follow(os.curdir) if links.spell(os.curdir) else ""
+        searched = [links.follow(os.curdir), *(real[each] for each in folders)]
+        package = "" if is_file else _find_linked_package(path, searched)
+        locations = [*targets.values(), package, directory, *map(os.path.realpath, links.named)]
+        return msgspec.structs.replace(
+            self,
+            directory=directory,
             targets=targets,
             package=package,
-            locations=tuple(filter(os.path.exists, [*targets.values(), package])),
+            locations=tuple(filter(os.path.exists, dict.fromkeys(locations))),
         )
 
     @property
@@ -73,6 +94,8 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
         if not self.locations:
             return {}
         variables = {_VARIABLE: json.dumps(msgspec.to_builtins(self))}  # paths needn't be UTF-8
+        if self.directory:
+            variables["PWD"] = self.directory
         if self.python_path:
             entries = map(self.resolve, self.python_path.split(os.pathsep))
             variables["PYTHONPATH"] = os.pathsep.join(entries)
@@ -95,7 +118,7 @@ def _find_linked_package(module: str, folders: list[str]) -> str:
     """
     top = module.partition(".")[0]
     names = (top, f"{top}.py") if top else ()
-    paths = {Path(folder).resolve() / name for folder in folders for name in names}
+    paths = {Path(folder, name) for folder in folders for name in names}
     found = [path for path in paths if os.path.exists(path)]
     targets = {os.path.realpath(path) for path in found}
     return targets.pop() if len(targets) == 1 and any(map(os.path.islink, found)) else ""

@@ -10,9 +10,11 @@ import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from perdure.core import limits
 from perdure.core.clock import Clock
+from perdure.core.processes.links import find_links
 from perdure.core.processes.release import Release
 from perdure.core.processes.supervisor_link import Report
 from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
@@ -62,6 +64,10 @@ class WorkerGroup:
         """Returns extra environment variables for the next worker, or raises ``WorkerFailed``."""
         self.shares_stdin = False
         """Set this to let the next worker inherit stdin, as debuggers need. It is then reset."""
+        self.links = find_links(program)
+        """The symlinks through which the supervisor was started."""
+        self.data_directory: Path | None = None
+        """The node's data, which a reload mustn't leave behind in an old release."""
         self._command, self._env, self._outputs = command, env or {}, outputs
         self._program = program
         self._deployed: Release | None = None  # None until a current worker has become ready
@@ -125,6 +131,8 @@ class WorkerGroup:
         """
         async with self._reloading:
             try:
+                if refusal := self.links.explain_refusal(self.data_directory):
+                    raise WorkerFailed(refusal)
                 started = await self._replace([*self._backoffs], timeout_s, None)
             except WorkerFailed as error:
                 self.reload_failure = str(error)
@@ -168,7 +176,7 @@ class WorkerGroup:
         worker = WorkerProcess(name, self._outputs)
         command = [release.resolve(self._command[0]), *self._command[1:]]
         env = {**self._env, **variables, **release.to_environment()}
-        worker.spawn(command, env, shares_stdin=self.shares_stdin)
+        worker.spawn(command, env, shares_stdin=self.shares_stdin, directory=release.directory)
         self.shares_stdin = False
         self._adopt(worker, release)
         return worker

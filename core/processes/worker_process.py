@@ -87,7 +87,12 @@ class WorkerProcess:
         return self._ping_age_ms is not None and self._ping_age_ms >= limit_ms
 
     def spawn(
-        self, command: Sequence[str], env: Mapping[str, str], *, shares_stdin: bool = False
+        self,
+        command: Sequence[str],
+        env: Mapping[str, str],
+        *,
+        shares_stdin: bool = False,
+        directory: str = "",
     ) -> None:
         """Starts the worker by running ``command`` in a child process.
 
@@ -103,6 +108,7 @@ class WorkerProcess:
                 stdout=self._streams.get(1),
                 stderr=self._streams.get(2),
                 env=bind_to_pipe(env, self._streams.get(2)),
+                directory=directory,
             )
             on_failure.pop_all()
 

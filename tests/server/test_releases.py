@@ -56,6 +56,11 @@ LAYOUTS = {
     "PYTHONPATH": ("shop", "shop.py", "."),
     "package": ("current.shop", "shop.py", "."),
     "editable": ("shop", "shop.py", "."),
+    # These start in the release, and differ in what names the link.
+    "shell": ("shop.py", "shop.py", "."),
+    "shell with PYTHONPATH": ("shop", "src/shop.py", "src"),
+    "service": ("{link}/jobs/shop.py", "jobs/shop.py", "."),
+    "unnamed": ("shop.py", "shop.py", "."),
     "venv": ("shop", f"{SITE}/shop.py", SITE),
 }
 
@@ -65,7 +70,9 @@ class Host:
 
     def __init__(self, folder: Path, layout: str) -> None:
         self.folder, self.layout = folder, layout
-        self.program = LAYOUTS[layout][0]
+        self.program = LAYOUTS[layout][0].format(link=folder / "current")
+        is_inside = layout.startswith(("shell", "service", "unnamed"))
+        self.directory = folder / "current" if is_inside else folder
         self.python = sys.executable
         if layout == "venv":
             self.python = str(folder / "current/venv/bin/python")
@@ -76,7 +83,7 @@ class Host:
     def switch(self, name: str, text: str = PROGRAM) -> None:
         """Creates a release, and points the link to it."""
         release, (_, file, modules) = self.folder / name, LAYOUTS[self.layout]
-        release.mkdir()
+        (release / file).parent.mkdir(parents=True)
         if self.layout == "venv":
             self._create_environment(release)
         statement = "from . import label" if self.layout == "package" else "import label"
@@ -91,7 +98,10 @@ class Host:
     def serve(self, command: str, *options: str) -> Iterator[None]:
         with ExitStack() as stack:
             patch = stack.enter_context(pytest.MonkeyPatch.context())
-            patch.chdir(self.folder)
+            patch.chdir(self.directory)
+            patch.setenv("PWD", str(self.directory) if self.layout.startswith("shell") else "/")
+            if self.layout == "shell with PYTHONPATH":
+                patch.setenv("PYTHONPATH", "src")
             if self.layout == "PYTHONPATH":
                 patch.setenv("PYTHONPATH", str(self.folder / "current"))
             arguments = self.program, "--processes", "1", *options
@@ -118,7 +128,7 @@ class Host:
 
     def reload(self, *options: str) -> subprocess.CompletedProcess[str]:
         url = self.node.admin_url
-        return run_perdure("reload", "--admin-url", url, *options, cwd=self.folder, code=None)
+        return run_perdure("reload", "--admin-url", url, *options, cwd=self.directory, code=None)
 
     def _create_environment(self, parent: Path, *folders: str) -> None:
         venv.create(parent / "venv", symlinks=True)
@@ -134,6 +144,11 @@ class Host:
         pytest.param("PYTHONPATH", "server", marks=pytest.mark.long),
         pytest.param("package", "up", marks=pytest.mark.long),
         pytest.param("editable", "run", marks=pytest.mark.long),
+        ("shell", "up"),
+        pytest.param("shell", "run", marks=pytest.mark.long),
+        pytest.param("shell with PYTHONPATH", "up", marks=pytest.mark.long),
+        pytest.param("service", "server", marks=pytest.mark.long),
+        pytest.param("service", "run", marks=pytest.mark.long),
         pytest.param("venv", "up", marks=pytest.mark.long),
         pytest.param("venv", "run", marks=pytest.mark.long),
     ],
@@ -171,7 +186,7 @@ def test_recycled_worker_stays_on_its_release(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("layout", ["file", "PYTHONPATH"])
+@pytest.mark.parametrize("layout", ["file", "PYTHONPATH", "shell"])
 def test_restart_follows_the_link_if_the_release_was_deleted(tmp_path: Path, layout: str) -> None:
     host = Host(tmp_path, layout)
     host.switch("one")
@@ -196,3 +211,16 @@ def test_release_that_never_loaded_is_not_kept(tmp_path: Path) -> None:
         host.switch("fixed")
         host.wait_for_services()
         assert host.releases() == {"fixed"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["server", "run"])
+def test_reload_is_refused_once_an_unnamed_link_has_moved(tmp_path: Path, command: str) -> None:
+    host = Host(tmp_path, "unnamed")
+    host.switch("one")
+    with host.serve(command):
+        host.wait_for_services()
+        assert host.reload().returncode == 0
+        host.switch("two")
+        assert "without naming that link" in host.reload().stderr
+        assert host.releases() == {"one"}

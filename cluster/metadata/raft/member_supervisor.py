@@ -17,6 +17,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryUnwritable
 from perdure.core.processes.child_process import Child, start_child
+from perdure.core.processes.own_release import find_python
 from perdure.core.retry import RestartBackoff, with_jitter
 from perdure.core.structured_logging import logger
 
@@ -85,7 +86,8 @@ class MemberProcess:
     async def _run_child(self) -> int:
         """Runs the process once and returns its exit code."""
         self.starts += 1
-        child = await _spawn(self._command)
+        program, *arguments = self._command
+        child = await _spawn([find_python() if program == sys.executable else program, *arguments])
         self.process_id = child.pid
         log.info("metadata.process.started", process=child.pid, starts=self.starts)
         try:

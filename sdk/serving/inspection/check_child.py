@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Container
 
+from perdure.core.processes.release import take_release
 from perdure.proto.check import Survey
 from perdure.proto.check_exchange import service_of, unchecked
 from perdure.sdk.serving import loaded_code
@@ -41,7 +42,7 @@ def _load_from_disk(setup: CheckSetup) -> App:
     loaded_code.is_inspecting = True
     sys.argv[:] = setup.program.argv
     try:
-        os.chdir(setup.program.directory or os.curdir)
+        os.chdir(take_release().directory or setup.program.directory or os.curdir)
         app = load_app(setup.on_disk)
     except UnusableProgram as error:
         raise CannotLoad(str(error)) from error

@@ -101,14 +101,14 @@ class ReplayProcess:
     ) -> None:
         self._app = app
         program = pack(setup)
-        self._socket, theirs = socket.socketpair()
         flags = ["-P", *["-O"] * sys.flags.optimize]
         python, environment = sys.executable, {**(app._origin.environment or {})}
+        directory = ""
         if is_new_code:
-            release = take_release()
-            python = release.python
-            if release.python_path:
-                environment["PYTHONPATH"] = release.python_path
+            release = take_release().follow_again()
+            python, directory = release.resolve(release.python), release.directory
+            environment |= release.to_environment()
+        self._socket, theirs = socket.socketpair()
         try:
             with theirs:
                 self._child = start_child(
@@ -118,6 +118,7 @@ class ReplayProcess:
                     stderr=DEVNULL,
                     env=environment,
                     inherits_env=not is_new_code,
+                    directory=directory,
                 )
         except OSError:
             self._socket.close()
