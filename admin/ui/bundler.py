@@ -111,7 +111,8 @@ def _relative(path: str, file: str) -> str:
 
 @cache
 def _way(path: str, folder: str) -> str:
-    relative = posixpath.relpath(path, folder or ".")
+    # Relative arguments would need the working directory, which a deploy may have deleted.
+    relative = posixpath.relpath(f"/{path}", f"/{folder}")
     return relative if relative.startswith(".") else f"./{relative}"
 
 

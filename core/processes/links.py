@@ -106,6 +106,7 @@ def _search(program: str) -> Links:
     folders = [*map(os.path.dirname, files), *read_python_path().split(os.pathsep), *sys.path]
     paths = [Path(directory, each) for each in [entered] * is_entered + folders]
     named = _find_targets(each for path in paths for each in (path, *path.parents))
+    named.pop(os.path.join(sys.prefix, sys.platlibdir), None)  # `lib64` never moves by itself
     # Unlike shells, service managers don't say how they entered the directory.
     parents = () if is_entered else Path(directory).parents
     nearby = _find_targets(parent / _USUAL_NAME for parent in parents)

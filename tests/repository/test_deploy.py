@@ -170,4 +170,6 @@ def test_nodes_have_time_to_hand_over() -> None:
 def test_systemd_leaves_the_workers_to_the_node() -> None:
     lines = (DEPLOY / "systemd" / "perdure.service").read_text().splitlines()
     assert {"KillMode=mixed", "OOMPolicy=continue"} <= set(lines)
+    # systemd resolves WorkingDirectory, so only a full path can name a link to the release.
+    assert any(re.fullmatch(r"ExecStart=\S+ server /\S+", line) for line in lines)
     assert any(line.startswith("ExecReload=") and "perdure reload" in line for line in lines)
