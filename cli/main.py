@@ -36,6 +36,7 @@ SECTIONS = {
         "server": "Run a node under a service manager or in a container.",
         "run": "Serve a Python program's handlers for a separate server.",
         "reload": "Switch workers to new code without downtime.",
+        "rollback": "Return all calls to the last good version of a program.",
         "config": "Show the effective settings and where they come from.",
     },
     ("Services", "services"): {

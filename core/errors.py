@@ -551,6 +551,12 @@ class NoWorkers(PerdureError):
     http_status = 409
 
 
+class RollbackFailed(PerdureError):
+    code = "REQ0022"
+    title = "the program could not be rolled back"
+    http_status = 409
+
+
 class NotReady(PerdureError):
     code = "REQ0007"
     title = "the invocation has not completed yet"

@@ -147,4 +147,5 @@ def start_local_workers(
     programs.on_new = on_new
     group.on_crash = on_crash
     group.data_directory = node.config.base_dir
+    group.hold_offer = node.programs.standbys.hold
     workers.start(group, programs)

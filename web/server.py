@@ -268,6 +268,7 @@ class HttpServer:
             log.info("http.connections.dropped", count=len(self.connections))
         if self._check_timer is not None:
             self._check_timer.cancel()
+            self._check_timer = None
         for connection in list(self.connections):
             connection.abort()
 

@@ -27,6 +27,7 @@ from perdure.core.durations import format_duration
 from perdure.core.limits import LONG_JOURNAL_ENTRIES
 from perdure.core.secret import redact_urls
 from perdure.node.registry.calls import HANDLER_PREFIX
+from perdure.node.registry.versions import PROGRAM, code_version, find_serving, host_of
 from perdure.node.runtime.base import RuntimeStatistics
 from perdure.node.sources.edits import address_of, kind_of, name_of
 from perdure.node.streams.subscription_names import id_of
@@ -221,6 +222,27 @@ def _reloads(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     if (group := node.worker_group()) is None or not group.reload_failure:
         return {}
     return {socket.gethostname(): summarize_failure(group.reload_failure)}
+
+
+def _withdrawn_versions(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    registry, presence = node.registry.registry, node.registry.presence
+    if not (withdrawn := [each for each in registry.deployments.values() if each.is_withdrawn]):
+        return {}
+    places = (
+        ({each.on_disk for each in node.standby_offers()}, "a restart would load it from disk"),
+        ({e.id for e in withdrawn if host_of(e) in presence.connected}, "it has workers"),
+        (
+            {*find_serving(registry, presence).values()},
+            "it receives calls, as no other version can",
+        ),
+    )
+    # The last reason that applies is the most serious one.
+    return {
+        f"{code_version(each)} of {each.metadata[PROGRAM]}": reason
+        for ids, reason in places
+        for each in withdrawn
+        if each.id in ids
+    }
 
 
 def _abandoned_steps(node: NodeComponents, _: RuntimeStatistics) -> Failing:
@@ -435,6 +457,12 @@ PARTS = {
         "the last reload on {} failed",
         "fix or restore the program's files, and run `perdure reload`. If they were updated in "
         "place, a worker that exits is restarted from the files that failed",
+    ),
+    "withdrawn versions": Component(
+        _withdrawn_versions,
+        "version {} was rolled back, but is still deployed",
+        "deploy the old code or a fix in its place, or stop its workers. If it is fit to serve "
+        "again, reinstate it with `perdure reload` or `perdure rollback VERSION`",
     ),
     "abandoned steps": Component(
         _abandoned_steps,

@@ -31,6 +31,7 @@ from perdure.node.workers.connections import WorkerInfo
 from perdure.web.connection_pool import HttpClient
 
 if TYPE_CHECKING:
+    from perdure.core.processes.kept_versions import StandbyOffer
     from perdure.core.processes.worker_group import WorkerGroup
     from perdure.node.snapshots.scheduler import SnapshotScheduler
     from perdure.node.tracing.export import Tracing
@@ -55,6 +56,8 @@ class NodeComponents(msgspec.Struct, frozen=True, kw_only=True):
     unresponsive_processes: Callable[[], list[WorkerInfo]]
     # Returns the workers that keep crashing, each with the cause.
     crash_loops: Callable[[], dict[str, str]]
+    # Returns the earlier versions that supervisors have offered this node for a rollback.
+    standby_offers: "Callable[[], list[StandbyOffer]]" = list
     workers: WorkerWatch
     # Returns the workers that this node supervises, once they have been started.
     worker_group: "Callable[[], WorkerGroup | None]" = lambda: None

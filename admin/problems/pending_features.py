@@ -18,6 +18,7 @@ FEATURES: dict[int, tuple[str, ...]] = {
         "pauses for old idempotency keys",
         "the refusal of late answers",
         "overlap policies for reruns",
+        "`perdure rollback`",
         "backups without Kafka and database passwords",
     )
 }

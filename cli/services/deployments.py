@@ -3,6 +3,7 @@
 from typing import cast
 
 import click
+import msgspec
 
 from perdure.cli.admin_client import DEPLOYMENTS, Document, path_to, rows_of
 from perdure.cli.options import (
@@ -11,10 +12,13 @@ from perdure.cli.options import (
     admin_options,
     confirm,
     confirm_option,
+    duration,
     identifier,
     pairs,
 )
 from perdure.cli.output import emit_facts, emit_rows, print_message
+from perdure.cli.running.deploy_watch import DeployWatch, show_watched
+from perdure.cli.running.rollback import program_option
 from perdure.core.http_urls import complete_http_url
 from perdure.core.secret import redact_refused
 
@@ -174,6 +178,21 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
     _add_programs(context, [document])
     confirm(f"Remove {_address_of(document)} ({deployment_id})?", yes)
     context.remove(deployment_id, path, {"force": str(force).lower()})
+
+
+@deployments.command()
+@click.argument("duration_ms", metavar="DURATION", callback=duration)
+@program_option
+@admin_options
+def watch(context: CliContext, duration_ms: int, program: str | None) -> None:
+    """Watch a new version, and roll it back if it fails more often than the last good one.
+
+    Run this right after a deploy, with a DURATION such as 5m. It exits with 1 if the version is
+    failing, even if the old code is gone and can't be restored.
+    """
+    watched = DeployWatch(context.client, program or "").run(duration_ms)
+    context.emit(msgspec.to_builtins(watched), lambda: show_watched(watched))
+    raise click.exceptions.Exit(watched.exit_code)
 
 
 def _add_programs(context: CliContext, rows: list[Document]) -> None:

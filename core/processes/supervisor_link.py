@@ -15,6 +15,10 @@ from enum import StrEnum
 
 DRAIN = b"D"
 """Tells the worker to finish its running steps, however long they take, and then exit."""
+STAND_BY = b"S"
+"""Like ``DRAIN``, but the worker then stays alive, disconnected, until ``RETURN`` or ``DRAIN``."""
+RETURN = b"R"
+"""Tells a worker on standby to take work again."""
 CONNECTION = b"+"
 """Passes a client connection to the worker, as a file descriptor attached to this byte.
 
@@ -30,6 +34,7 @@ class Report(StrEnum):
     """The types of message that a worker sends to its supervisor."""
 
     READY = "ready"  # The text lists the worker's services.
+    REGISTERED = "registered"  # The text is the ID of the worker's deployment.
     DISCONNECTED = "disconnected"  # It has no connection to the server until the next READY.
     PROBLEM = "problem"  # The text explains why the worker can't become ready.
     REPLACE = "replace"  # The text explains why the worker should be replaced.
@@ -49,6 +54,8 @@ class SupervisorLink:
 
     def __init__(self, descriptor: int) -> None:
         self.draining = asyncio.Event()
+        # The latest of ``STAND_BY`` and ``RETURN`` has set one of these, and cleared the other.
+        self.standing_by, self.returning = asyncio.Event(), asyncio.Event()
         self.on_connection: Callable[[socket.socket], None] = socket.socket.close
         self._frozen_ms_max = 0
         self._receiver = socket.socket(fileno=descriptor)
@@ -91,6 +98,12 @@ class SupervisorLink:
                 self.on_connection(connection)
             if order == PING:
                 self.report(Report.ALIVE, str(self._frozen_ms_max))
+            elif order == STAND_BY:
+                self.returning.clear()
+                self.standing_by.set()
+            elif order == RETURN:
+                self.standing_by.clear()
+                self.returning.set()
             elif order != CONNECTION:
                 self.draining.set()
             if not order:  # the supervisor is gone

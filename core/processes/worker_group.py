@@ -2,7 +2,7 @@
 
 Each name, such as ``handlers-1``, has one *current* worker, which is restarted if it exits. To
 replace a worker gracefully, the group starts a candidate, waits until that is ready, makes it the
-current one, and tells its predecessor to drain.
+current one, and tells its predecessor to drain. A reload may keep the old code for a rollback.
 """
 
 import asyncio
@@ -12,10 +12,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from perdure.core import limits
 from perdure.core.clock import Clock
+from perdure.core.processes.kept_versions import KeptVersions, StandbyOffer
 from perdure.core.processes.links import find_links
 from perdure.core.processes.release import Release
+from perdure.core.processes.start_cause import StartCause
 from perdure.core.processes.supervisor_link import Report
 from perdure.core.processes.worker_process import Show, WorkerFailed, WorkerProcess
 from perdure.core.retry import RestartBackoff
@@ -30,8 +34,24 @@ HANDLER_RESTART_MS_MAX = 30_000
 # limit and long steps would lead to one process per step.
 HANDLER_DRAINING_MAX = 4
 
-
+_READY_S = limits.HANDLER_READY_MS / 1000
 _backoff = partial(RestartBackoff, HANDLER_RESTART_MS_INITIAL, HANDLER_RESTART_MS_MAX)
+
+
+class Reloaded(msgspec.Struct, kw_only=True):
+    """The process IDs of the new workers, and of the old ones, by what they do next."""
+
+    started: list[int] = []
+    draining: list[int] = []
+    standing_by: list[int] = []
+    # The deployments that the new workers have registered as.
+    deployments: list[str] = []
+
+    def extend(self, other: "Reloaded") -> None:
+        self.started += other.started
+        self.draining += other.draining
+        self.standing_by += other.standing_by
+        self.deployments = sorted({*self.deployments, *other.deployments})
 
 
 class WorkerGroup:
@@ -62,6 +82,8 @@ class WorkerGroup:
         """Called when a current worker has exited. Returns whether to restart it."""
         self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
         """Returns extra environment variables for the next worker, or raises ``WorkerFailed``."""
+        self.hold_offer: Callable[[StandbyOffer], Awaitable[str]] | None = None
+        """Offers the kept versions to the server. Returns the one to restore, or "" if none yet."""
         self.shares_stdin = False
         """Set this to let the next worker inherit stdin, as debuggers need. It is then reset."""
         self.links = find_links(program)
@@ -75,11 +97,16 @@ class WorkerGroup:
         self._clock = clock
         self._backoffs = {f"handlers-{number + 1}": _backoff() for number in range(count)}
         self._current = dict[str, WorkerProcess]()
+        self._deployments = dict[str, str]()  # by name, of the last current worker that registered
+        self._kept = KeptVersions(self._dismiss)
+        self._on_disk = ""  # the deployment that a rollback has replaced, until the next reload
+        self._runs_deleted_code = False  # A restart would load that deployment again.
         self._restarts = dict[str, asyncio.Task[None]]()
         self._watchers = dict[WorkerProcess, asyncio.Task[None]]()  # One per live worker.
         self._recyclers = dict[WorkerProcess, asyncio.Task[None]]()
         self._changed = asyncio.Event()
         self._reloading = asyncio.Lock()
+        self._offering: asyncio.Task[None] | None = None
         self._is_stopping = False
 
     @property
@@ -121,8 +148,8 @@ class WorkerGroup:
         while not condition():
             await self._changed.wait()
 
-    async def reload(self, timeout_s: float) -> tuple[list[int], list[int]]:
-        """Replaces all workers gracefully. Returns the pids of the new and the draining workers.
+    async def reload(self, timeout_s: float, keep_s: float = 0) -> Reloaded:
+        """Replaces all workers gracefully, and keeps the old ones on standby for ``keep_s``.
 
         If the reload fails or is cancelled, the old workers keep serving.
 
@@ -133,15 +160,29 @@ class WorkerGroup:
             try:
                 if refusal := self.links.explain_refusal(self.data_directory):
                     raise WorkerFailed(refusal)
-                started = await self._replace([*self._backoffs], timeout_s, None)
+                started = await self._replace(
+                    [*self._backoffs],
+                    timeout_s,
+                    None,
+                    StartCause.RELOAD,
+                    partial(self._keep, keep_s),
+                )
             except WorkerFailed as error:
                 self.reload_failure = str(error)
                 log.error("handlers.reload.failed", reason=error)
                 raise
-        self.reload_failure = ""
+        self.reload_failure, self._on_disk, self._runs_deleted_code = "", "", False
+        if self._offering is None and self.hold_offer is not None:
+            self._offering = asyncio.create_task(self._await_rollbacks(self.hold_offer))
+        self._notify()
         log.report("handlers.reloaded", workers=len(started))
-        draining = [each for each in self._watchers if each.is_ready and each not in started]
-        return [each.child.pid for each in started], [each.child.pid for each in draining]
+        old = [each for each in self._watchers if each.is_ready and each not in started]
+        return Reloaded(
+            started=[each.child.pid for each in started],
+            draining=[each.child.pid for each in old if each not in self._kept],
+            standing_by=[each.child.pid for each in old if each in self._kept],
+            deployments=sorted({each.deployment for each in started} - {""}),
+        )
 
     def kill_all(self) -> None:
         """Kills all workers immediately, which also ends any wait in ``stop``."""
@@ -157,8 +198,8 @@ class WorkerGroup:
         self._notify()
         for restart in self._restarts.values():
             restart.cancel()
-        for recycler in self._recyclers.values():
-            recycler.cancel()
+        for task in filter(None, [*self._recyclers.values(), self._offering]):
+            task.cancel()
         for worker in self._watchers:
             self._terminate(worker)
         await self.wait_until(lambda: not self._watchers)
@@ -172,10 +213,12 @@ class WorkerGroup:
             log.warning("handlers.release.deleted")
         return self._deployed
 
-    def _spawn(self, name: str, variables: Mapping[str, str], release: Release) -> WorkerProcess:
+    def _spawn(
+        self, name: str, variables: Mapping[str, str], release: Release, cause: StartCause
+    ) -> WorkerProcess:
         worker = WorkerProcess(name, self._outputs)
         command = [release.resolve(self._command[0]), *self._command[1:]]
-        env = {**self._env, **variables, **release.to_environment()}
+        env = {**self._env, **variables, **release.to_environment(), **cause.to_environment()}
         worker.spawn(command, env, shares_stdin=self.shares_stdin, directory=release.directory)
         self.shares_stdin = False
         self._adopt(worker, release)
@@ -191,7 +234,8 @@ class WorkerGroup:
         try:
             variables = await self.fetch_environment()
             release = self._find_deployed() or Release.follow_links(self._program)
-            self._current[name] = self._spawn(name, variables, release)
+            cause = StartCause.RESTART if name in self._deployments else StartCause.START
+            self._current[name] = self._spawn(name, variables, release, cause)
         except (OSError, WorkerFailed) as error:  # Usually a temporary shortage or outage.
             self.last_failure = f"a worker can't be started: {error}"
             delay_ms = self._restart_later(name, 0)
@@ -206,6 +250,7 @@ class WorkerGroup:
         started = self._clock.monotonic()
         code, name = await worker.watch(), worker.name
         del self._watchers[worker]
+        self._kept.forget(worker)
         self._notify()
         if (recycler := self._recyclers.pop(worker, None)) is not None:
             recycler.cancel()
@@ -226,6 +271,8 @@ class WorkerGroup:
     ) -> None:
         if report is Report.READY and self._current.get(worker.name) is worker:
             self._deployed = self._find_deployed() or release
+        elif report is Report.REGISTERED and self._current.get(worker.name) is worker:
+            self._deployments[worker.name] = text
         elif report is Report.REPLACE and worker not in self._recyclers and not self._is_stopping:
             self._recyclers[worker] = asyncio.create_task(self._recycle(worker, text))
         elif report is Report.STOPPED:  # a thread that never ends would keep the process alive
@@ -246,18 +293,20 @@ class WorkerGroup:
     async def _recycle(self, worker: WorkerProcess, reason: str) -> None:
         """Replaces a worker that has asked to be replaced, retrying with backoff.
 
-        The old worker keeps serving until its replacement is ready.
+        The old worker keeps serving until its replacement is ready. It isn't replaced by code that
+        has been rolled back.
         """
         name, backoff = worker.name, _backoff()
 
         def is_due() -> bool:
-            namesakes = sum(each.name == name for each in self._watchers)
-            return self._current.get(name) is worker and namesakes <= HANDLER_DRAINING_MAX
+            namesakes = sum(e.name == name and e not in self._kept for e in self._watchers)
+            is_current = self._current.get(name) is worker
+            return is_current and namesakes <= HANDLER_DRAINING_MAX and not self._runs_deleted_code
 
         while True:
             await self.wait_until(is_due)
             try:
-                await self._replace([name], limits.HANDLER_READY_MS / 1000, self._find_deployed())
+                await self._replace([name], _READY_S, self._find_deployed(), StartCause.RESTART)
             except WorkerFailed as error:
                 delay_ms = backoff.next_delay_ms(0)
                 log.error("handlers.recycle.failed", process=name, reason=error, retry_ms=delay_ms)
@@ -267,13 +316,18 @@ class WorkerGroup:
                 return
 
     async def _replace(
-        self, names: Sequence[str], timeout_s: float, release: Release | None
+        self,
+        names: Sequence[str],
+        timeout_s: float,
+        release: Release | None,
+        cause: StartCause,
+        before_switch: Callable[[list[WorkerProcess], Release], None] = lambda _, __: None,
     ) -> list[WorkerProcess]:
         """Starts replacements for the named workers, and returns them once all are ready.
 
         Only then are the old workers told to drain. If any replacement fails, all of the old
         workers keep serving, and ``WorkerFailed`` is raised. Without a ``release``, this deploys
-        the one that the links point to now.
+        the one that the links point to now. ``before_switch`` may raise ``WorkerFailed`` too.
         """
         candidates = list[WorkerProcess]()
 
@@ -287,12 +341,15 @@ class WorkerGroup:
             async with asyncio.timeout(timeout_s):
                 variables = await self.fetch_environment()
                 if not self._is_stopping:
-                    candidates.extend(self._spawn(name, variables, release) for name in names)
+                    candidates.extend(
+                        self._spawn(name, variables, release, cause) for name in names
+                    )
                 await self.wait_until(
                     lambda: find_failure() or all(each.is_ready for each in candidates)
                 )
             if failure := find_failure():
                 raise WorkerFailed(failure)
+            before_switch(candidates, release)
             self._deployed = release
             for candidate in candidates:
                 self._promote(candidate)
@@ -312,15 +369,92 @@ class WorkerGroup:
         if (former := self._current.get(candidate.name)) is not None:
             self._retire(former)
         self._current[candidate.name] = candidate
+        self._deployments[candidate.name] = candidate.deployment
         self._notify()
 
     def _retire(self, worker: WorkerProcess) -> None:
         if self._recyclers.get(worker) not in (None, asyncio.current_task()):
             self._recyclers[worker].cancel()
-        if worker.is_ready:
-            worker.drain()
-        else:
+        if not worker.is_ready:
             self._terminate(worker)
+        elif worker not in self._kept:
+            worker.drain()
+
+    # --- Rolling back -----------------------------------------------------------------------------
+
+    def _keep(self, keep_s: float, candidates: list[WorkerProcess], release: Release) -> None:
+        """Keeps the code that a reload is about to replace."""
+        new = {each.deployment for each in candidates}
+        old = [each for each in self.serving if each.deployment not in {"", *new}]
+        if self._deployed is not None and self._deployed != release:
+            self._kept.keep_release({*self._deployments.values()} - new, self._deployed)
+        for worker in old if keep_s else ():
+            self._kept.keep_worker(worker, keep_s)
+
+    def _dismiss(self, worker: WorkerProcess) -> None:
+        worker.drain()
+        self._notify()
+
+    async def _await_rollbacks(self, hold: Callable[[StandbyOffer], Awaitable[str]]) -> None:
+        """Offers the kept versions to the server, and restores those that it chooses."""
+        while True:
+            await self.wait_until(lambda: self._kept.list_deployments() or self._on_disk)
+            self._check_links()
+            offer = self._make_offer()
+            holding = asyncio.ensure_future(hold(offer))
+            holding.add_done_callback(lambda _: self._notify())
+            try:
+                await self.wait_until(partial(self._is_settled, holding, offer))
+            finally:
+                holding.cancel()
+            async with self._reloading:
+                if self._make_offer() == offer and holding.done() and not holding.cancelled():
+                    await self._restore(holding.result())
+
+    def _make_offer(self) -> StandbyOffer:
+        running = tuple(sorted({*self._deployments.values()}))
+        return StandbyOffer(
+            running=running, kept=self._kept.list_deployments(), on_disk=self._on_disk
+        )
+
+    def _is_settled(self, holding: asyncio.Future[str], offer: StandbyOffer) -> bool:
+        return holding.done() or self._make_offer() != offer
+
+    def _check_links(self) -> None:
+        """Forgets the version that was rolled back once the links no longer lead to it."""
+        if self._on_disk and not self._runs_deleted_code:
+            with suppress(OSError, WorkerFailed):
+                if Release.follow_links(self._program) == self._deployed:
+                    self._on_disk = ""
+
+    async def _restore(self, deployment: str) -> None:
+        """Replaces the current workers with those of a kept version."""
+        if not deployment or self._is_stopping:
+            return
+        replaced = max({*self._deployments.values()} - {deployment}, default="")
+        standbys, release = self._kept.take(deployment)
+        for worker in standbys:
+            worker.resume()
+            self._promote(worker)
+            if (recycler := self._recyclers.get(worker)) is not None and recycler.cancelled():
+                self._recyclers[worker] = asyncio.create_task(self._recycle(worker, "it was due"))
+        if standbys and release is not None:
+            self._deployed = release
+        names = sorted(self._backoffs.keys() - {each.name for each in standbys})
+        if names and release is not None:
+            check = partial(_require_deployment, deployment)
+            try:
+                await self._replace(names, _READY_S, release, StartCause.RESTART, check)
+            except WorkerFailed as error:
+                log.error("handlers.rollback.failed", deployment=deployment, reason=error)
+        if deployment in self._deployments.values():
+            self._on_disk, self._runs_deleted_code = self._on_disk or replaced, release is None
+            log.report("handlers.rolled_back", deployment=deployment)
+
+
+def _require_deployment(deployment: str, candidates: list[WorkerProcess], _: Release) -> None:
+    if any(each.deployment != deployment for each in candidates):
+        raise WorkerFailed("the files of that release have changed")
 
 
 async def _no_variables() -> Mapping[str, str]:

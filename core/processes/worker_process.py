@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 
 from perdure.core.processes.child_process import Child, describe_exit, fork_child, start_child
 from perdure.core.processes.record_frames import bind_to_pipe, decode_line, is_line_too_long
-from perdure.core.processes.supervisor_link import CONNECTION, DRAIN, PING, Report
+from perdure.core.processes.supervisor_link import CONNECTION, DRAIN, PING, RETURN, STAND_BY, Report
 from perdure.core.structured_logging import logger
 
 log = logger("handlers")
@@ -48,6 +48,7 @@ class WorkerProcess:
     def __init__(self, name: str, outputs: Mapping[int, Show]) -> None:
         self.name = name
         self.services: list[str] | None = None  # known once it is ready
+        self.deployment = ""  # known once it has registered
         self.is_connected = False
         self.problem = ""
         self.connection_count = 0
@@ -146,8 +147,18 @@ class WorkerProcess:
 
     def drain(self) -> None:
         """Tells the worker to finish its steps and exit."""
+        self._order(DRAIN)
+
+    def stand_by(self) -> None:
+        """Tells the worker to finish its steps, disconnect, and wait for another order."""
+        self._order(STAND_BY)
+
+    def resume(self) -> None:
+        self._order(RETURN)
+
+    def _order(self, order: bytes) -> None:
         try:
-            self._channel.send(DRAIN)
+            self._channel.send(order)
         except OSError:  # The socket is full, but EOF also makes the worker drain.
             with suppress(OSError):
                 self._channel.shutdown(socket.SHUT_WR)
@@ -241,6 +252,8 @@ class WorkerProcess:
                 continue
             if report is Report.READY:
                 self.services, self.problem, self.is_connected = text.split(), "", True
+            elif report is Report.REGISTERED:
+                self.deployment = text
             elif report is Report.DISCONNECTED:
                 self.is_connected = False
             elif report is Report.STOPPED:  # it answers no more pings

@@ -456,7 +456,8 @@ class Invoker:
         """Retries the invocations that a new or changed deployment may have unblocked.
 
         An invocation is retried if it is waiting for a worker, or if its last attempt couldn't
-        reach the service or needed new code.
+        reach the service or needed new code. After a rollback, invocations also leave the
+        withdrawn versions.
         """
         unblocked = []
         for session in self._sessions.values():
@@ -467,6 +468,10 @@ class Invoker:
             if lacks_process(session) or (is_backing_off(session) and may_be_helped):
                 unblocked.append(session)
         visit_in_batches(InvocationSession.retry_now, unblocked)
+        deployments = self._ports.catalogue().registry.deployments
+        if withdrawn := {id for id, each in deployments.items() if each.is_withdrawn}:
+            stranded = [e for e in self._sessions.values() if e.last_deployment_id in withdrawn]
+            visit_in_batches(InvocationSession.leave_withdrawn_version, stranded)
         if self._owners is not None:
             self._missing.open_connected(self._owners.workers)
         if self._backlog.queues:

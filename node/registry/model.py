@@ -187,7 +187,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
     unneeded_since_ms: int = 0
     # The services that the program's code no longer has. See ``node/workers/removed_services.py``.
     removed_services: tuple[str, ...] = ()
-    # True if an operator has rolled back from this program version. See ``withdrawal.py``.
+    # True after a rollback from this program version. See ``node/workers/withdrawal.py``.
     is_withdrawn: bool = False
 
     @property

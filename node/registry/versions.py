@@ -2,9 +2,11 @@
 
 A *program* is an application whose workers connect to the server, and each version of its code is a
 deployment. Routing depends on which versions currently have workers, so a rollout or rollback needs
-no action from an operator. Invocations follow their service if another program takes it over.
+no action from an operator. Invocations follow their service if another program takes it over. A
+*withdrawn* version serves only as a last resort (see ``node/workers/withdrawal.py``).
 """
 
+import re
 from collections.abc import Container, Mapping
 from enum import Enum
 from urllib.parse import urlsplit
@@ -18,6 +20,8 @@ The latter isn't called ``perdure.version``, which could be mistaken for perdure
 """
 SOURCE = "perdure.program-source"
 """The deployment metadata key for the file or module that `perdure debug` should load."""
+# A worker shortens its version like this if it selects many services with ``--only``.
+_TRUNCATED = re.compile(r".{115}~[0-9a-f]{12}")
 
 
 class Succession(Enum):
@@ -31,6 +35,19 @@ class Succession(Enum):
 def is_program(deployment: Deployment) -> bool:
     """Returns whether a deployment is a program version, served by connected workers."""
     return PROGRAM in deployment.metadata
+
+
+def is_selection(deployment: Deployment) -> bool:
+    """Returns whether a version comes from ``--only``, like ``1a2b+Gpu`` but not ``1.2+build7``."""
+    version = deployment.metadata.get(VERSION, "")
+    selected = set(version.rpartition("+")[2].split(","))
+    return deployment.services.keys() <= selected or _TRUNCATED.fullmatch(version) is not None
+
+
+def code_version(deployment: Deployment) -> str:
+    """Returns a deployment's version without the services that ``--only`` has selected."""
+    version = deployment.metadata.get(VERSION, "")
+    return version.rsplit("+", 1)[0] if is_selection(deployment) else version
 
 
 def program_of(registry: Registry, service: str) -> str | None:
@@ -74,6 +91,11 @@ class Presence:
         # Versions whose workers disconnected recently and may reconnect.
         self.returning = set[str]()
 
+    def has_workers(self, version: Deployment) -> bool:
+        """Returns whether this node can send calls to a version now."""
+        host = host_of(version)
+        return host in self.connected or host in self.reserve
+
 
 def find_version(registry: Registry, service: str, presence: Presence) -> str | None:
     """Returns the ID of the deployment that receives a service's new calls.
@@ -93,6 +115,16 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
         return latest
     preferred = preferred_version(registry, service)
     return _newest(_versions(registry, service, deployment), preferred, presence) or latest
+
+
+def find_serving(registry: Registry, presence: Presence) -> dict[str, str]:
+    """Maps each service that has a worker to the ID of the version that receives its new calls."""
+    chosen = {name: find_version(registry, name, presence) for name in registry.latest}
+    return {
+        name: id
+        for name, id in chosen.items()
+        if id and presence.has_workers(registry.deployments[id])
+    }
 
 
 def find_reserve(registry: Registry, service: str, handler: str, presence: Presence) -> str | None:
@@ -133,7 +165,9 @@ def find_former(registry: Registry, service: str, presence: Presence) -> list[st
         return []
     versions = _versions(registry, service, registry.deployments[newest])
     present = [
-        each for each in versions if each.id != newest and host_of(each) in presence.connected
+        each
+        for each in versions
+        if each.id != newest and host_of(each) in presence.connected and not each.is_withdrawn
     ]
     return [each.id for each in sorted(present, key=lambda each: -each.created_at_ms)]
 
@@ -167,19 +201,24 @@ def find_successor(
     The program that now serves the service is preferred over the version's own program.
 
     Returns None if there is no suitable successor, or while a worker of the original version is
-    connected or may reconnect. Deployments in ``incompatible`` are skipped, because their code
-    doesn't match the journal.
+    connected or may reconnect, unless that version is withdrawn. Deployments in ``incompatible``
+    are skipped, because their code doesn't match the journal.
     """
     deployment = registry.deployments.get(deployment_id)
     if deployment is None or not is_program(deployment):
         return None
     host = host_of(deployment)
-    if any(host in each for each in (presence.connected, presence.reserve, presence.returning)):
+    is_present = (
+        host in presence.connected or host in presence.reserve or host in presence.returning
+    )
+    if is_present and not deployment.is_withdrawn:
         return None
     latest = registry.deployments[registry.latest.get(service, deployment_id)]
     for program in filter(is_program, (latest, deployment)):
         versions = _versions(registry, service, program)
         fitting = [e for e in versions if e.id not in incompatible and _serves(e, service, handler)]
+        if is_present:
+            fitting = [each for each in fitting if not each.is_withdrawn]
         if (successor := _newest(fitting, deployment, presence)) is not None:
             return successor
     return None
@@ -216,13 +255,16 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
     """Returns the ID of the best version that has workers, or None if none has any.
 
-    Versions with workers on this node rank highest. Ties go to ``deployment``, or else to the
-    newest version.
+    Withdrawn versions rank lowest. After that, versions with workers on this node rank highest.
+    Ties go to ``deployment``, or else to the newest version.
     """
-    for hosts in (presence.connected, presence.reserve):
-        if connected := [each for each in versions if host_of(each) in hosts]:
-            return max(connected, key=lambda each: (each is deployment, each.created_at_ms)).id
-    return None
+
+    def rank(version: Deployment) -> tuple[bool, bool, bool, int]:
+        is_here = host_of(version) in presence.connected
+        return not version.is_withdrawn, is_here, version is deployment, version.created_at_ms
+
+    present = [each for each in versions if presence.has_workers(each)]
+    return max(present, key=rank).id if present else None
 
 
 def _versions(registry: Registry, service: str, deployment: Deployment) -> list[Deployment]:

@@ -5,18 +5,14 @@ declared schedules. Having no workers proves nothing: the evidence is a later de
 program, whose complete list of services lacks it.
 """
 
-import re
 from collections.abc import Container, Iterable, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
 from perdure.node.registry.model import Deployment, Registry
-from perdure.node.registry.versions import PROGRAM, VERSION, host_of, is_program
+from perdure.node.registry.versions import PROGRAM, code_version, host_of, is_program, is_selection
 from perdure.node.workers.ownership import OWNER, PROJECT
-
-# A worker shortens its version like this if it selects many services with ``--only``.
-_TRUNCATED = re.compile(r".{115}~[0-9a-f]{12}")
 
 
 class WorkerStart(msgspec.Struct, frozen=True):
@@ -24,6 +20,7 @@ class WorkerStart(msgspec.Struct, frozen=True):
 
     at_ms: int
     is_supervised: bool = False  # by a node
+    is_restart: bool = False  # of a single worker, by its supervisor
 
 
 def mark_removed(
@@ -77,7 +74,7 @@ def _is_replaced(
     services = {name for each in _with_same_code(versions, [old]) for name in each.services}
     old_ms = starts[old.id].at_ms if old.id in starts else old.created_at_ms
     for new in running:
-        if _is_selection(new) or new.metadata.get(OWNER) != old.metadata.get(OWNER):
+        if is_selection(new) or new.metadata.get(OWNER) != old.metadata.get(OWNER):
             continue
         start = starts.get(new.id, WorkerStart(0))
         is_later = new.created_at_ms > old.created_at_ms or start.at_ms > old_ms
@@ -89,17 +86,5 @@ def _is_replaced(
 
 def _with_same_code(versions: list[Deployment], chosen: Iterable[Deployment]) -> list[Deployment]:
     """Returns the versions that differ from one in ``chosen`` at most by ``--only`` or settings."""
-    codes = set(map(_code_version, chosen))
-    return [each for each in versions if _code_version(each) in codes]
-
-
-def _code_version(deployment: Deployment) -> str:
-    version = deployment.metadata.get(VERSION, "")
-    return version.rsplit("+", 1)[0] if _is_selection(deployment) else version
-
-
-def _is_selection(deployment: Deployment) -> bool:
-    """Returns whether a version comes from ``--only``, like ``1a2b+Gpu`` but not ``1.2+build7``."""
-    version = deployment.metadata.get(VERSION, "")
-    selected = set(version.rpartition("+")[2].split(","))
-    return deployment.services.keys() <= selected or _TRUNCATED.fullmatch(version) is not None
+    codes = set(map(code_version, chosen))
+    return [each for each in versions if code_version(each) in codes]

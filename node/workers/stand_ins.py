@@ -44,8 +44,8 @@ def _follow(
         return registry
     preferred = preferred_version(registry, name)
 
-    def rank(version: Deployment) -> tuple[bool, int]:
-        return version.id == preferred.id, version.created_at_ms
+    def rank(version: Deployment) -> tuple[bool, bool, int]:
+        return not version.is_withdrawn, version.id == preferred.id, version.created_at_ms
 
     best = max(
         (v for v in present if _can_replace(registry, v, preferred, name)), key=rank, default=latest

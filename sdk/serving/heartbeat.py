@@ -49,6 +49,11 @@ class Heartbeat:
         await self._has_started.wait()
         return not self._task.done()
 
+    def reset(self) -> None:
+        """Lets ``start`` begin again, once the task group that it was given has ended."""
+        self._task = None
+        self._has_started.clear()
+
     async def _run(self) -> None:
         try:
             while True:

@@ -75,6 +75,9 @@ class IsolatedWorkers:
         await asyncio.wait(self._watchers.values())
         terminating.cancel()
 
+    def reopen(self) -> None:
+        self._is_closing = False
+
     async def _terminate_when(self, stopped: asyncio.Event) -> None:
         await stopped.wait()
         for worker in self._watchers:

@@ -1,7 +1,7 @@
 """Updates which revision of each service receives new calls, as workers come and go.
 
-The policy is in ``node/workers/stand_ins.py`` and ``removed_services.py``. This module writes their
-decisions to the registry.
+The policy is in ``node/workers/stand_ins.py``, ``removed_services.py`` and ``withdrawal.py``. This
+module writes their decisions to the registry.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from perdure.node.registry.versions import host_of
 from perdure.node.ruleset.store import StartTask
 from perdure.node.workers.removed_services import WorkerStart, mark_removed
 from perdure.node.workers.stand_ins import follow_workers
+from perdure.node.workers.withdrawal import reinstate_redeployed
 
 log = logger("handlers")
 
@@ -36,6 +37,7 @@ class LatestRevisions:
         self._start_task = start_task
         self._sees_all_workers = sees_all_workers
         self._starts: dict[str, WorkerStart] = {}
+        self._redeployed = set[str]()  # the withdrawn versions that have been started again
         self._is_starting = True
         self._may_fall_back = False
         self._events = 0  # Counts worker changes, each of which allows one fallback.
@@ -55,6 +57,8 @@ class LatestRevisions:
         known = self._registry.registry.deployments
         self._starts = {id: each for id, each in self._starts.items() if id in known}
         self._starts[deployment.id] = start
+        if deployment.is_withdrawn and not start.is_restart:
+            self._redeployed.add(deployment.id)
 
         def edit(registry: Registry) -> Registry:
             hosts = self._hosts() | {host_of(deployment)}
@@ -88,10 +92,14 @@ class LatestRevisions:
 
     def _follow(self, registry: Registry) -> Registry:
         hosts, may_remove = self._hosts(), self._may_fall_back and self._sees_all_workers()
+        if not self._is_starting and self._sees_all_workers():
+            registry = reinstate_redeployed(registry, self._redeployed, hosts)
         registry = follow_workers(registry, hosts, may_fall_back=self._may_fall_back)
         return mark_removed(registry, hosts, self._starts, may_remove=may_remove)
 
     def _write_if_outdated(self) -> None:
+        known = self._registry.registry.deployments
+        self._redeployed = {id for id in self._redeployed if id in known and known[id].is_withdrawn}
         if self._is_writing:
             return
         if self._follow(self._registry.registry) is self._registry.registry:

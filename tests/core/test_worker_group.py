@@ -273,7 +273,7 @@ def test_reload_ends_a_crash_loop(tmp_path: Path) -> None:
     async def scenario(group: WorkerGroup, _: list[bytes]) -> None:
         group.kill_all()
         await group.wait_until(lambda: not group.workers)
-        started, _ = await group.reload(60)
+        started = (await group.reload(60)).started
         await asyncio.sleep(2 * HANDLER_RESTART_MS_INITIAL / 1000)
         await group.wait_until(lambda: group.workers == group.serving)
         assert started == [group.serving[0].child.pid]

@@ -46,6 +46,7 @@ class Server:
         settings: dict | None = None,
         replaces: bool = False,
         is_beside: bool = False,
+        cause: str = "start",
         **options,
     ) -> Deployment:
         app = App(*(_service(name, settings or {}, options) for name in services.split()))
@@ -56,6 +57,7 @@ class Server:
             project=project,
             replaces=replaces,
             is_beside=is_beside,
+            cause=cause,
             manifest=Raw(manifest),
         )
         uri = uri_of(announcement)
