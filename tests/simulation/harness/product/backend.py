@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
@@ -69,6 +69,9 @@ class Backend(Protocol):
 
     async def deploy(self, app: App, version: str) -> None:
         """Replaces the workers. The version may be the current one."""
+
+    async def run_beside(self, app: App, version: str, meanwhile: Awaitable[None]) -> None:
+        """Runs a worker of another version beside the current ones, until ``meanwhile`` ends."""
 
     def kill_workers(self) -> None:
         """Kills the current workers. A ``deploy`` of another version must follow."""

@@ -7,7 +7,7 @@ import asyncio
 import json
 import os
 import random
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -196,6 +196,14 @@ class Cluster:
             await self._until(self._are_workers_connected, "the new workers are connected")
             for worker in old_workers:
                 worker.drain()
+
+    async def run_beside(self, app: App, version: str, meanwhile: Awaitable[None]) -> None:
+        async with self._worker_lock:
+            deployed, self._deployed = self._deployed, (app, version)
+            worker, self._deployed = self._start_worker(), deployed
+            await self._until(worker.is_connected, "the other version's worker is connected")
+            await meanwhile
+            worker.drain()
 
     def kill_workers(self) -> None:
         with self._fault("kill worker"):

@@ -453,7 +453,8 @@ class _Generator:
     def _system_actions(self) -> tuple[s.Action, ...]:
         dice, actions = self._dice, list[s.Action]()
         for _ in range(dice.randint(1, 2) * self._has("deploy")):
-            actions.append(s.Deploy(dice.randint(1, 2), dice.random() < 0.4, after=self._pause()))
+            options = dice.randint(1, 2), dice.random() < 0.4, dice.choice([0, 0, 0.3, 3])
+            actions.append(s.Deploy(*options, after=self._pause()))
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(s.Disrupt(after=self._pause()))
         if self._has("backfill"):

@@ -250,7 +250,16 @@ class Operator:
         tables = tables_containing(self.backend.stores(), story.tenant)
         self.ledger.record(Kind.ERASED, call.token, detail=(report, tables))
 
+    async def _roll_back_after(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        with self.request():
+            await self.admin("POST", "/perdure/rollback", {"version": str(self._version)})
+        await asyncio.sleep(seconds)
+
     async def _deploy(self, action: s.Deploy) -> None:
+        if action.bad_seconds:
+            app, version = self._program.make_app(self._host), f"bad-{self._release.number}"
+            await self.backend.run_beside(app, version, self._roll_back_after(action.bad_seconds))
         self._release = Release(self._release.number + 1, action.concurrency)
         self._version += not action.keeps_version
         self._program = program_for(self._setup, self._release)

@@ -252,6 +252,8 @@ class Deploy(Action):
 
     concurrency: int = 1
     keeps_version: bool = False  # the source is unchanged, as when options come from variables
+    # If set, another version first serves for this long beside the old one, and is rolled back.
+    bad_seconds: float = 0
 
 
 class Outage(Action):

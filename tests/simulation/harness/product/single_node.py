@@ -6,7 +6,7 @@ Workers connect with the SDK's own code, over simulated sockets. Clients call th
 import asyncio
 import json
 import random
-from collections.abc import Coroutine, Iterator, MutableSet
+from collections.abc import Awaitable, Coroutine, Iterator, MutableSet
 from contextlib import contextmanager
 from math import inf
 from types import SimpleNamespace
@@ -235,6 +235,12 @@ class SingleNode:
         else:  # a rolling deploy
             await self._start_worker(app, version)
             self._draining.append(asyncio.create_task(old.drain()))
+
+    async def run_beside(self, app: App, version: str, meanwhile: Awaitable[None]) -> None:
+        await self._start_worker(app, version)
+        self._workers.insert(0, worker := self._workers.pop())
+        await meanwhile
+        self._draining.append(asyncio.create_task(worker.drain()))
 
     def kill_workers(self) -> None:
         self._workers[-1].exit()

@@ -61,14 +61,33 @@ async def cut_worker(run: WorkersRun, dice: random.Random, host: Container) -> N
 
 async def reload(run: WorkersRun, dice: random.Random, _: Container) -> None:
     """Deploys a new version to all hosts."""
+    await _deploy(run, _read_program(run) + "# a new version\n")
+
+
+async def roll_back(run: WorkersRun, dice: random.Random, _: Container) -> None:
+    """Deploys a new version, returns to the workers on standby, and then deploys a third one."""
+    good, source = await run.find_preferred(), _read_program(run)
+    await _deploy(run, f"{source}# bad version {dice.random()}\n", "--keep", "10m")
+    await asyncio.sleep(dice.uniform(0, 8))
+    await run.roll_back(good)
+    await asyncio.sleep(dice.uniform(*_CALM_SECONDS))
+    await _deploy(run, source + "# a fix\n")
+
+
+def _read_program(run: WorkersRun) -> str:
+    return (_home(run.hosts[0]) / PROGRAM).read_text()
+
+
+async def _deploy(run: WorkersRun, source: str, *options: str) -> None:
+    command = [sys.executable, "-m", "perdure", "reload", *options]
     for host in run.hosts:
         home = _home(host)
-        (home / "new").write_text((home / PROGRAM).read_text() + "# a new version\n")
+        (home / "new").write_text(source)
         (home / "new").replace(home / PROGRAM)
         await _workers(host)
         done = await asyncio.to_thread(
             subprocess.run,
-            ["nsenter", f"--net={host.network}", "--", sys.executable, "-m", "perdure", "reload"],
+            ["nsenter", f"--net={host.network}", "--", *command],
             cwd=home,
             env={"PATH": os.environ["PATH"], **host.service.environment},
             capture_output=True,
@@ -107,6 +126,7 @@ WORKER_FAULTS: dict[str, Inject] = {
     "freeze-worker": freeze_worker,
     "cut-worker": cut_worker,
     "reload": reload,
+    "rollback": roll_back,
 }
 NODE_FAULTS: dict[str, Inject] = {
     "kill-node": kill_node,

@@ -33,6 +33,7 @@ _NODES = "nodes"  # a name for the addresses of all nodes
 _CLIENTS = len(_HOSTS) * checks.CONCURRENCY + 4  # more than the workers can take
 _KEYS = ("a", "b", "c", "d")
 _REQUEST_SECONDS = 5.0
+_ROLLBACK = "/perdure/rollback"
 _POLL_SECONDS = 0.5
 _FINISH_SECONDS = 240.0
 _SETTINGS = {
@@ -99,6 +100,19 @@ class WorkersRun(ClusterView):
                 census.result()
         self.check_alive()
         self.history.executions = parse_executions(self._log.read_text().splitlines())
+
+    async def find_preferred(self) -> str:
+        """Returns the ID of the version that receives new calls."""
+        response = await self._retry(ADMIN, lambda port: request(port, "GET", _ROLLBACK), also=501)
+        [preferred] = [each for each in response.json()["versions"] if each["is_preferred"]]
+        return preferred["deployment"]
+
+    async def roll_back(self, deployment: str) -> None:
+        """Retries while node faults get in the way."""
+        body = {"version": deployment}
+        async with asyncio.timeout(_FINISH_SECONDS):
+            response = await self._retry(ADMIN, lambda e: post_json(e, _ROLLBACK, body), also=409)
+        assert response.status == 200, response
 
     def _host(self, name: str, release: str) -> Service:
         """Process 1 is a shell, so that orphans would survive. It restarts ``perdure run``."""
