@@ -12,11 +12,7 @@ UNFINISHED = ("scheduled", "pending", "ready", "running", "backing-off", "suspen
 LEFT_OUT_COUNT_MAX = 10_000
 
 PAUSE_ADVICE = "To hold every call, use `perdure services pause SERVICE[/HANDLER]`"
-NEW_POOL_NOTICE = f"a new pool doesn't cover calls that were already accepted. {PAUSE_ADVICE}"
-NEW_LIMIT_NOTICE = (
-    "Calls that already have a slot, or that were accepted before their handler joined the pool, "
-    f"are not affected. {PAUSE_ADVICE}."
-)
+NEW_LIMIT_NOTICE = f"Calls that are already running are not affected. {PAUSE_ADVICE}."
 
 
 def left_out_statuses(eligible: Collection[str], selected: Collection[str] | None) -> list[str]:

@@ -19,6 +19,7 @@ FEATURES: dict[int, tuple[str, ...]] = {
         "the refusal of late answers",
         "overlap policies for reruns",
         "`perdure rollback`",
+        "new pools for waiting calls",
         "backups without Kafka and database passwords",
     )
 }

@@ -146,7 +146,7 @@ def join(
 def leave(context: CliContext, handlers: str, pool: str) -> None:
     """Remove handlers from a shared pool.
 
-    New calls to HANDLERS no longer count towards the limits of POOL.
+    New and waiting calls to HANDLERS no longer count towards the limits of POOL.
     """
     context.client.request("DELETE", _MEMBERS, query={"handlers": handlers, "pool": pool})
     left = {"handlers": handlers, "pool": pool}

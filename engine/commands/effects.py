@@ -179,6 +179,16 @@ class AwaitHost(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
     releases_slots: bool
 
 
+class SwitchPools(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False):
+    """Ends the session, and queues the invocation in the shared pools that its handler now has."""
+
+    pools: tuple[str, ...]
+    priority: int
+    # The retry and failure counts carry over to the next session.
+    retries: int
+    failures: int
+
+
 class RejoinPools(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
     """Ends the session, and queues the invocation in its pools again."""
 
@@ -246,6 +256,7 @@ Effect = (
     | RecordRetry
     | AwaitHost
     | RejoinPools
+    | SwitchPools
     | Requeue
     | NoteSaga
     | LeavePools

@@ -17,6 +17,26 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
     done_lsn: int = 0
 
 
+class PoolChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The shared pools that one run of an invocation now belongs to, and its priority in them."""
+
+    id: InvocationId
+    accepted_lsn: int
+    pools: tuple[str, ...]
+    priority: int
+
+
+class ChangePools(msgspec.Struct, frozen=True, array_like=True, tag=80, gc=False):
+    """Moves a batch of waiting invocations to their handlers' current pools.
+
+    Invocations that have started or ended in the meantime are skipped.
+    """
+
+    changes: tuple[PoolChange, ...]
+    # The new value of ``POOLS_DIGEST``.
+    digest: int
+
+
 class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
     """Requests a slot in a shared pool for the invocation ``id``.
 

@@ -51,17 +51,20 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
     return {pattern: _strictest(declarations[pattern]) for pattern in sorted(declarations)}
 
 
-def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:
+def with_defaults(
+    ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int, *, removes: bool = True
+) -> Ruleset:
     """Returns the cluster's rules, updated with the limits currently declared in code.
 
-    Rules whose declaration has been deleted are removed. Rules set by operators take precedence,
-    and are left unchanged.
+    Rules whose declaration has been deleted are removed, unless ``removes`` is false. Rules set by
+    operators take precedence, and are left unchanged.
 
     Raises:
         Unprocessable: There would be too many rules.
     """
     rules = ruleset.rules
-    gone = [(each, None) for each in rules if rules[each].declared_by and each not in declared]
+    unused = (each for each in rules if rules[each].declared_by and each not in declared)
+    gone = [(each, None) for each in unused if removes]
     changes = [
         RuleChange(pattern=pattern, rule=rule)
         for pattern, rule in declared.items()

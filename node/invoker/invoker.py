@@ -54,6 +54,7 @@ from perdure.node.invoker.session.session_statistics import (
 from perdure.node.invoker.session.step_owners import StepOwners
 from perdure.node.invoker.session.unstarted import KnownStarts
 from perdure.node.invoker.waits import Waits, read_waits
+from perdure.node.registry.current_pools import CurrentPools
 from perdure.proto.input_declarations import NEEDS_NEW_CODE
 
 # Maximum number of sessions per partition that may be backing off, in addition to the running ones.
@@ -373,6 +374,10 @@ class Invoker:
             session.journal_grew(journal_length)
         else:
             self._visit(invocation)
+
+    def current_pools(self) -> CurrentPools | None:
+        """Returns the pools that invocations must be in before their next attempt."""
+        return self._ports.catalogue().current_pools
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
         """Tells an invocation's session that ``pool`` has permitted a step to retry.

@@ -40,6 +40,11 @@ class Pool(NamedTuple):
     parts: tuple[Template, ...]
     urgency: int | None
 
+    @property
+    def text(self) -> str:
+        """The pool's full name, with its placeholders."""
+        return "/".join(part.text for part in self.parts)
+
 
 class HandlerPools:
     """The shared pools that a handler's calls count against.
@@ -53,6 +58,24 @@ class HandlerPools:
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))
         fixed = [pool.urgency for pool in self.pools if pool.urgency is not None]
         self._priority = min(fixed, default=None)
+        self.is_constant = all(part.is_constant for pool in pools for part in pool.parts)
+        self._names = {pool.text for pool in pools}
+        self._shapes = {(pool.name, len(pool.parts) - 1) for pool in pools}
+
+    def for_key(self, key: str | None) -> "HandlerPools":
+        """Returns the pools for the calls to one object key."""
+        return self.by_key.get(key, self)
+
+    def fits(self, names: tuple[str, ...]) -> bool:
+        """Returns whether a call's pools could be these, without filling in any placeholders."""
+        if self.is_constant:
+            return self._names == set(names)
+        return self._shapes == {(first_name(name), name.count("/")) for name in names}
+
+    def describe(self) -> list[tuple[str, list[str]]]:
+        """Returns the pools' templates by object key, in an order that every node agrees on."""
+        by_key = sorted((key or "", sorted(each._names)) for key, each in self.by_key.items())
+        return [("", sorted(self._names)), *by_key]
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
         """Returns a call's flow control settings, with shared pools and a priority added.

@@ -4,12 +4,10 @@ import asyncio
 
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataConflict, MetadataUnavailable, Unprocessable
-from perdure.core.left_out import NEW_POOL_NOTICE
 from perdure.core.limits import REGISTER_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.config.declared_limits import declared_rules, with_defaults
-from perdure.node.registry.pool_members import declared_pools
 from perdure.node.registry.registry_store import RegistryStore
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.store import RuleStore, StartTask
@@ -22,6 +20,9 @@ class LimitDefaults:
 
     The limits are copied after each registration. They are copied again if the rules turn out to be
     outdated, for example because a registration was interrupted.
+
+    A pool's limits must exist on every node for as long as any node sends calls to it. New limits
+    are therefore added before other nodes learn of a registration, and old ones removed afterwards.
     """
 
     def __init__(
@@ -32,7 +33,9 @@ class LimitDefaults:
         self._clock = clock
         self._start_task = start_task
         self._declared: dict[str, Rule] = {}
-        self._pools = declared_pools(registry.registry)
+        self._is_started = False
+        self._additions = 0  # in progress
+        self._lacks_limits = False
         self._is_repairing = False
 
     def start(self) -> None:
@@ -41,11 +44,17 @@ class LimitDefaults:
         Call this after loading the rules and the registry.
         """
         self._rules.add_defaults = self._add_to
-        self._registry.after_change = self._write
+        self._registry.after_change = self._add
+        self._registry.after_announcement = self._write
         self._registry.on_change(self._read_declarations)
-        self._registry.on_change(self._warn_of_new_pools)
         self._rules.on_change(self._repair_if_outdated)
+        self._is_started = True
         self._read_declarations()
+
+    def are_in_force(self, adopted_version: int) -> bool:
+        """Returns whether every declared limit applies, given a partition's rules version."""
+        is_written = self._is_started and not self._lacks_limits and not self._additions
+        return is_written and adopted_version >= self._rules.ruleset.version
 
     def _read_declarations(self) -> None:
         known, self._declared = self._declared, declared_rules(self._registry.registry)
@@ -54,26 +63,30 @@ class LimitDefaults:
                 log.warning("pools.declarations.differ", pool=pattern, services=rule.declared_by)
         self._repair_if_outdated()
 
-    def _warn_of_new_pools(self) -> None:
-        known, self._pools = self._pools, declared_pools(self._registry.registry)
-        for handler, pools in self._pools.items():
-            for pool in sorted(pools - known.get(handler, pools)):  # a new handler has no calls
-                log.warning("pools.joined", handler=handler, pool=pool, note=NEW_POOL_NOTICE)
-
-    def _add_to(self, ruleset: Ruleset) -> Ruleset:
+    def _add_to(self, ruleset: Ruleset, *, removes: bool = True) -> Ruleset:
+        removes = removes and not self._additions
         try:
-            return with_defaults(ruleset, self._declared, self._clock.now_ms())
+            return with_defaults(ruleset, self._declared, self._clock.now_ms(), removes=removes)
         except Unprocessable as error:  # operators must still be able to remove rules
             log.error("pools.declarations.refused", reason=error)
             return ruleset
 
-    def _is_outdated(self) -> bool:
-        return self._add_to(self._rules.ruleset) != self._rules.ruleset
+    def _is_outdated(self, *, removes: bool = True) -> bool:
+        return self._add_to(self._rules.ruleset, removes=removes) != self._rules.ruleset
 
     def _repair_if_outdated(self) -> None:
-        if not self._is_repairing and self._is_outdated():
+        is_outdated = self._is_outdated()
+        self._lacks_limits = is_outdated and self._is_outdated(removes=False)
+        if is_outdated and not self._is_repairing:
             self._is_repairing = True
             self._start_task("pools.declarations", self._repair())
+
+    async def _add(self) -> None:
+        self._additions += 1
+        try:
+            await self._write()
+        finally:
+            self._additions -= 1
 
     async def _write(self) -> None:
         if self._is_outdated():
@@ -87,6 +100,7 @@ class LimitDefaults:
                 await asyncio.sleep(REGISTER_RETRY_MS / 1000)
                 try:
                     await self._registry.load()  # a stale copy would undo a newer declaration
+                    await self._add()
                     await self._write()
                 except (MetadataConflict, MetadataUnavailable) as failure:
                     log.warning("pools.declarations.delayed", reason=failure)

@@ -14,6 +14,7 @@ from perdure.node.config.coalescing import rules_in_effect
 from perdure.node.config.model import Config
 from perdure.node.ingress.webhooks import WebhookReceiver
 from perdure.node.partition.gateway import LocalPartition
+from perdure.node.registry.current_pools import CurrentPools
 from perdure.node.registry.explicit_pool import HANDLER, SERVICE, TakenPool
 from perdure.node.registry.pool_members import pools_in_effect
 from perdure.node.registry.registry_store import RegistryStore
@@ -47,15 +48,10 @@ async def open_rules(
 
     rule_store.on_change(offer)
 
-    def use_settings() -> None:
-        registry.catalogue.coalescing_rules = rules_in_effect(registry.registry, rule_store.ruleset)
-        pools = pools_in_effect(registry.registry, rule_store.ruleset)
-        registry.catalogue.shared_pools = {**pools, f"{SERVICE}/{HANDLER}": TakenPool()}
-
-    rule_store.on_change(use_settings)
-    registry.on_change(use_settings)
+    limits = LimitDefaults(registry, rule_store, clock, supervisor.start)
+    _keep_settings(registry, rule_store, limits, clock, partitions)
     await retry_until_available(partial(rule_store.open, entropy), "the rules", clock, entropy)
-    LimitDefaults(registry, rule_store, clock, supervisor.start).start()
+    limits.start()
     HookRepair(registry, rule_store, clock, entropy, supervisor.start).start()
     if config.is_clustered:
         supervisor.start("book", rule_store.follow())
@@ -73,3 +69,30 @@ async def open_rules(
         lambda: rule_store.ruleset, lambda: registry.catalogue, clock, entropy
     )
     return rule_store, NodeWebhooks(delivery, receiver)
+
+
+def _keep_settings(
+    registry: RegistryStore,
+    rule_store: RuleStore,
+    limits: LimitDefaults,
+    clock: Clock,
+    partitions: Callable[[], Sequence[LocalPartition]],
+) -> None:
+    """Updates the catalogue's batching rules and pools whenever the registry or rules change."""
+    former: CurrentPools | None = None
+
+    def use_settings() -> None:
+        nonlocal former
+        catalogue, ruleset = registry.catalogue, rule_store.ruleset
+        catalogue.coalescing_rules = rules_in_effect(registry.registry, ruleset)
+        pools = pools_in_effect(registry.registry, ruleset)
+        catalogue.shared_pools = {**pools, f"{SERVICE}/{HANDLER}": TakenPool()}
+        batched = {name for name, rule in catalogue.coalescing_rules.items() if rule.is_batch}
+        current = CurrentPools(registry.registry, pools, batched, limits.are_in_force)
+        current.succeed(former, clock.now_ms())
+        catalogue.current_pools = former = current
+        for local in partitions():
+            local.leader.pool_change_scan.update()
+
+    rule_store.on_change(use_settings)
+    registry.on_change(use_settings)

@@ -65,6 +65,7 @@ _AS_WRITTEN = (
     "test_late_starts.py",
     "test_lifecycle.py",
     "test_ownership.py",
+    "test_pool_changes.py",
     "test_pool_fairness.py",
     "test_purged_promises.py",
     "test_rate_limited_retries.py",

@@ -211,18 +211,3 @@ def test_bulk_pause_reports_queued_calls(durable: Durable) -> None:
     for dry_run in (True, False):
         result = durable.client.list(service=search).pause(dry_run=dry_run)
         assert (result.done, result.skipped, result.skips[0].code) == (1, 2, "pending")
-
-
-@pytest.mark.slow
-def test_deploy_that_adds_a_pool_warns_of_the_backlog(tmp_path: Path, caplog) -> None:
-    async def deploy(*pools: Pool) -> int:
-        mail = Service("JoiningMail", elsewhere=True)
-
-        @mail.handler(pools=pools)
-        async def deliver() -> None: ...
-
-        async with Embedded(tmp_path, mail):
-            return caplog.text.count("pools.joined")
-
-    releases = [(embed,), (embed, api), (embed, api)]
-    assert [asyncio.run(deploy(*pools)) for pools in releases] == [0, 1, 1]

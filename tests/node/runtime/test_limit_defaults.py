@@ -1,6 +1,8 @@
 """The limits that handlers declare, on a node that has restarted without a new registration."""
 
 import asyncio
+import json
+from functools import partial
 
 from tests.node.registry.builders import candidate, offers
 
@@ -36,3 +38,38 @@ def test_startup_completes_an_interrupted_registration(tmp_path, monkeypatch):
         return rules.ruleset.rules
 
     assert asyncio.run(start())["@embed"].concurrency == 2
+
+
+def test_renamed_pool_has_both_limits_while_nodes_learn_of_it(tmp_path):
+    def declare(number, pool):
+        offer = offers("Search")
+        limits = json.dumps({pool: {"concurrency": 2}})
+        offer.services[0].handlers["run"].metadata["perdure.limits"] = limits
+        return lambda stored: register(stored, candidate(number, offer)).registry
+
+    async def deploy():
+        metadata, seen = FileMetadata(OsDisk(tmp_path)), []
+        registry = RegistryStore(metadata, Defaults())
+        rules = RuleStore(metadata, lambda name, work: work.close())
+        await registry.load()
+        await rules.open(SystemEntropy())
+        limits = limit_defaults.LimitDefaults(
+            registry, rules, SystemClock(), lambda name, work: work.close()
+        )
+        limits.start()
+        await registry.change(declare(1, "@old"))
+
+        async def announce(name):
+            ruleset = rules.ruleset
+            seen.append((name, sorted(ruleset.rules), limits.are_in_force(ruleset.version)))
+
+        registry.announce, rules.announce = partial(announce, "code"), partial(announce, "rules")
+        await registry.change(declare(2, "@new"))
+        assert not limits.are_in_force(rules.ruleset.version - 1)
+        return seen
+
+    assert asyncio.run(deploy()) == [
+        ("rules", ["@new", "@old"], False),
+        ("code", ["@new", "@old"], True),
+        ("rules", ["@new"], True),
+    ]

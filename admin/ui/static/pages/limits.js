@@ -110,7 +110,7 @@ function RuleForm({ of, onClose, onDone }) {
     <${Field} title="Weight" type="number" min="1" ...${field("weight")} placeholder="1" />
     <${Field} title="Description" ...${field("description")} />
     <label class="check"><input type="checkbox" checked=${values.disabled} onChange=${(/** @type {any} */ event) => setValues({ ...values, disabled: event.target.checked })} />Disabled</label>
-    <p class="muted">Calls that already have a slot, or predate the pool, are not affected. To hold every call, use <code>perdure services pause</code>.</p>
+    <p class="muted">Calls that are already running are not affected. To hold every call, use <code>perdure services pause</code>.</p>
   <//>`;
 }
 
@@ -124,6 +124,6 @@ function MemberForm({ of, onClose, onDone }) {
     ${!of.handlers && html`<${Field} title="Handlers" value=${handlers} set=${setHandlers} required autofocus placeholder="Agent/*" />`}
     <${Field} title="Shared pool" value=${pool} set=${setPool} required placeholder="@openai/{header:x-tenant}" />
     <${Field} title="Priority (0 is highest)" type="number" min="0" max="7" value=${urgency} set=${setUrgency} placeholder="set by the caller" />
-    <p class="muted">A new pool doesn't cover calls that were already accepted. To hold every call, use <code>perdure services pause</code>.</p>
+    <p class="muted">Calls that are already running are not affected. To hold every call, use <code>perdure services pause</code>.</p>
   <//>`;
 }

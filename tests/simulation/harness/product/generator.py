@@ -454,7 +454,11 @@ class _Generator:
         dice, actions = self._dice, list[s.Action]()
         for _ in range(dice.randint(1, 2) * self._has("deploy")):
             options = dice.randint(1, 2), dice.random() < 0.4, dice.choice([0, 0, 0.3, 3])
-            actions.append(s.Deploy(*options, after=self._pause()))
+            deploy = s.Deploy(*options, after=self._pause())
+            # Drawing the name would change the scenarios of existing seeds.
+            actions.append(
+                replace(deploy, pool="renamed") if actions and not deploy.keeps_version else deploy
+            )
         for _ in range(dice.randint(1, 3) * self._has("faults")):
             actions.append(s.Disrupt(after=self._pause()))
         if self._has("backfill"):

@@ -964,7 +964,8 @@ def declared_labels_apply(history: History) -> Verdicts:
 
 
 @invariant(
-    "A pool never runs more invocations than its concurrency allows, including reruns.",
+    "A pool never runs more invocations than its concurrency allows, including reruns and calls "
+    "that were waiting when it was deployed.",
     _without_faults,
 )
 def pools_limit_concurrency(history: History) -> Verdicts:
@@ -977,8 +978,11 @@ def pools_limit_concurrency(history: History) -> Verdicts:
         ]
 
     yield from _check_concurrency(steps_in(*_pooled_targets(history.setup)), 1)
+    entered = {event.invocation: event.at for event in reversed(history.find(Kind.ENTERED))}
     for release, start, end in _releases(history):
         members = {id for id, record in history.records.items() if start < record.created < end}
+        if not history.find(Kind.UPGRADED):  # The previous apply version moves no waiting calls.
+            members |= {id for id, at in entered.items() if start < at < end}
         steps = [step for step in steps_in("tuned") if step.invocation in members]
         yield from _check_concurrency(
             [step for step in steps if step.began < end], release.concurrency or 0

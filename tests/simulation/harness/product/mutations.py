@@ -47,6 +47,7 @@ from perdure.node.invoker.session.retry_permits import RetryPermits
 from perdure.node.invoker.session.unstarted import KnownStarts
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
+from perdure.node.registry.current_pools import CurrentPools
 from perdure.node.workers import registration
 from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.notifications import Notification
@@ -573,10 +574,10 @@ _DECLARATIONS = [
     ),
     Mutation(
         "pools-limit-concurrency",
-        "a rerun joins the pools that the current code declares",
-        _without_cell("on_rerun", "pools"),
+        "a delayed call joins the pools that the current code declares",
+        patch.object(CurrentPools, "find_change", _returning(None)),
         s.Scenario(
-            (s.Story(s.Call(1, "tuned", (s.Gate(2), s.Work(3, 2))), (s.Start(copies=2),)),),
+            (s.Story(s.Call(1, "tuned", (s.Work(2, 2),), delay=9), (s.Start(copies=2),)),),
             (s.Deploy(concurrency=1, after=1),),
         ),
     ),

@@ -260,7 +260,7 @@ class Operator:
         if action.bad_seconds:
             app, version = self._program.make_app(self._host), f"bad-{self._release.number}"
             await self.backend.run_beside(app, version, self._roll_back_after(action.bad_seconds))
-        self._release = Release(self._release.number + 1, action.concurrency)
+        self._release = Release(self._release.number + 1, action.concurrency, action.pool)
         self._version += not action.keeps_version
         self._program = program_for(self._setup, self._release)
         self.ledger.record(Kind.DEPLOYING)

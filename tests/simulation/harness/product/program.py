@@ -62,6 +62,7 @@ class Release(NamedTuple):
 
     number: int = 0
     concurrency: int | None = None
+    pool: str = "tuned"
 
 
 @dataclass
@@ -466,7 +467,7 @@ def handler_options(setup: s.Setup, release: Release) -> dict[str, dict[str, Any
     one_slot = Pool("pooled", concurrency=1, queue=1)
     rate = f"{60 // METERED_INTERVAL_S}/1m"
     metered = Pool("metered/{input:/tenant}", rate=rate, burst=METERED_BURST)
-    tuned = [Pool("tuned", concurrency=release.concurrency)] if release.concurrency else []
+    tuned = [Pool(release.pool, concurrency=release.concurrency)] if release.concurrency else []
     keyed = {"labels": _LABELS, "lazy_state": setup.has_lazy_state}
     return {
         "plain": {"labels": _LABELS},

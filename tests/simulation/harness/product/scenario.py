@@ -254,6 +254,7 @@ class Deploy(Action):
     keeps_version: bool = False  # the source is unchanged, as when options come from variables
     # If set, another version first serves for this long beside the old one, and is rolled back.
     bad_seconds: float = 0
+    pool: str = "tuned"  # its name
 
 
 class Outage(Action):
