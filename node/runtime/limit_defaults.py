@@ -14,6 +14,9 @@ from perdure.node.ruleset.store import RuleStore, StartTask
 
 log = logger("pools")
 
+# This node may load a new limit before the one that manages the pool, but rarely by more than this.
+SPREAD_MS = 500
+
 
 class LimitDefaults:
     """Copies the limits that handlers declare into the cluster rules.
@@ -36,6 +39,8 @@ class LimitDefaults:
         self._is_started = False
         self._additions = 0  # in progress
         self._lacks_limits = False
+        self._patterns = set[str]()
+        self._spread_at = 0.0  # by the monotonic clock
         self._is_repairing = False
 
     def start(self) -> None:
@@ -48,13 +53,21 @@ class LimitDefaults:
         self._registry.after_announcement = self._write
         self._registry.on_change(self._read_declarations)
         self._rules.on_change(self._repair_if_outdated)
+        self._rules.on_change(self._note_new_limits)
+        self._patterns = set(self._rules.ruleset.rules)
         self._is_started = True
         self._read_declarations()
 
     def are_in_force(self, adopted_version: int) -> bool:
         """Returns whether every declared limit applies, given a partition's rules version."""
         is_written = self._is_started and not self._lacks_limits and not self._additions
-        return is_written and adopted_version >= self._rules.ruleset.version
+        is_adopted = adopted_version >= self._rules.ruleset.version
+        return is_written and is_adopted and self._clock.monotonic() >= self._spread_at
+
+    def _note_new_limits(self) -> None:
+        known, self._patterns = self._patterns, set(self._rules.ruleset.rules)
+        if self._patterns - known:
+            self._spread_at = self._clock.monotonic() + SPREAD_MS / 1000
 
     def _read_declarations(self) -> None:
         known, self._declared = self._declared, declared_rules(self._registry.registry)

@@ -3,12 +3,15 @@
 import asyncio
 import json
 from functools import partial
+from types import SimpleNamespace
 
+from msgspec.structs import replace
 from tests.node.registry.builders import candidate, offers
 
 from perdure.cluster.metadata.file_store import FileMetadata
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.engine.tables.ruleset import Rule
 from perdure.node.registry.catalogue import Defaults
 from perdure.node.registry.edits import register
 from perdure.node.registry.registry_store import RegistryStore
@@ -40,7 +43,9 @@ def test_startup_completes_an_interrupted_registration(tmp_path, monkeypatch):
     assert asyncio.run(start())["@embed"].concurrency == 2
 
 
-def test_renamed_pool_has_both_limits_while_nodes_learn_of_it(tmp_path):
+def test_renamed_pool_has_both_limits_while_nodes_learn_of_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(limit_defaults, "SPREAD_MS", 0)
+
     def declare(number, pool):
         offer = offers("Search")
         limits = json.dumps({pool: {"concurrency": 2}})
@@ -73,3 +78,20 @@ def test_renamed_pool_has_both_limits_while_nodes_learn_of_it(tmp_path):
         ("code", ["@new", "@old"], True),
         ("rules", ["@new"], True),
     ]
+
+
+def test_new_limit_is_given_time_to_reach_other_nodes(tmp_path):
+    async def main():
+        metadata, clock = FileMetadata(OsDisk(tmp_path)), SimpleNamespace(now_ms=int, monotonic=int)
+        rules = RuleStore(metadata, lambda name, work: work.close())
+        await rules.open(SystemEntropy())
+        limits = limit_defaults.LimitDefaults(
+            RegistryStore(metadata, Defaults()), rules, clock, lambda name, work: work.close()
+        )
+        limits.start()
+        await rules.change(lambda ruleset: replace(ruleset, rules={"@new": Rule(2)}))
+        assert not limits.are_in_force(rules.ruleset.version)
+        clock.monotonic = lambda: limit_defaults.SPREAD_MS / 1000
+        assert limits.are_in_force(rules.ruleset.version)
+
+    asyncio.run(main())
