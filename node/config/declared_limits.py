@@ -6,7 +6,7 @@ accompanies the pools of one object key, and counts as a separate declaration.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from fractions import Fraction
 from typing import Annotated
 
@@ -52,19 +52,19 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
 
 
 def with_defaults(
-    ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int, *, removes: bool = True
+    ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int, kept: Container[str] = ()
 ) -> Ruleset:
     """Returns the cluster's rules, updated with the limits currently declared in code.
 
-    Rules whose declaration has been deleted are removed, unless ``removes`` is false. Rules set by
-    operators take precedence, and are left unchanged.
+    Rules whose declaration has been deleted are removed, except for the patterns in ``kept``. Rules
+    set by operators take precedence, and are left unchanged.
 
     Raises:
         Unprocessable: There would be too many rules.
     """
     rules = ruleset.rules
     unused = (each for each in rules if rules[each].declared_by and each not in declared)
-    gone = [(each, None) for each in unused if removes]
+    gone = [(each, None) for each in unused if each not in kept]
     changes = [
         RuleChange(pattern=pattern, rule=rule)
         for pattern, rule in declared.items()

@@ -1,6 +1,7 @@
 """Keeps the cluster rules in sync with the concurrency and rate limits declared by handlers."""
 
 import asyncio
+from collections.abc import Callable
 
 from perdure.core.clock import Clock
 from perdure.core.errors import MetadataConflict, MetadataUnavailable, Unprocessable
@@ -8,7 +9,9 @@ from perdure.core.limits import REGISTER_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.engine.tables.ruleset import Rule
 from perdure.node.config.declared_limits import declared_rules, with_defaults
+from perdure.node.registry.pool_members import pools_in_effect
 from perdure.node.registry.registry_store import RegistryStore
+from perdure.node.ruleset.ranks import first_name
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.ruleset.store import RuleStore, StartTask
 
@@ -26,15 +29,25 @@ class LimitDefaults:
 
     A pool's limits must exist on every node for as long as any node sends calls to it. New limits
     are therefore added before other nodes learn of a registration, and old ones removed afterwards.
+
+    A pool that every handler has left keeps its limits until its queue is empty. Otherwise, it
+    would admit its whole backlog, and all of those calls would have to move at once. ``is_drained``
+    is true only on the node that manages the given pool, so that node removes the limits.
     """
 
     def __init__(
-        self, registry: RegistryStore, rules: RuleStore, clock: Clock, start_task: StartTask
+        self,
+        registry: RegistryStore,
+        rules: RuleStore,
+        clock: Clock,
+        start_task: StartTask,
+        is_drained: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self._registry = registry
         self._rules = rules
         self._clock = clock
         self._start_task = start_task
+        self._is_drained = is_drained
         self._declared: dict[str, Rule] = {}
         self._is_started = False
         self._additions = 0  # in progress
@@ -77,20 +90,38 @@ class LimitDefaults:
         self._repair_if_outdated()
 
     def _add_to(self, ruleset: Ruleset, *, removes: bool = True) -> Ruleset:
-        removes = removes and not self._additions
+        kept = self._find_draining(ruleset) if removes and not self._additions else ruleset.rules
         try:
-            return with_defaults(ruleset, self._declared, self._clock.now_ms(), removes=removes)
+            return with_defaults(ruleset, self._declared, self._clock.now_ms(), kept)
         except Unprocessable as error:  # operators must still be able to remove rules
             log.error("pools.declarations.refused", reason=error)
             return ruleset
+
+    def _find_draining(self, ruleset: Ruleset) -> list[str]:
+        """Returns the patterns of former limits whose pools may still have calls to hand over."""
+        rules = ruleset.rules
+        gone = [each for each in rules if rules[each].declared_by and each not in self._declared]
+        if not gone:
+            return []
+        used = {
+            pool.name
+            for pools in pools_in_effect(self._registry.registry, ruleset).values()
+            for each in (pools, *pools.by_key.values())
+            for pool in each.pools
+        }
+        unused = (each for each in gone if first_name(each) not in used)
+        return [each for each in unused if not self._is_drained(first_name(each))]
+
+    def _needs_repair(self) -> bool:
+        return bool(self._find_draining(self._rules.ruleset)) or self._is_outdated()
 
     def _is_outdated(self, *, removes: bool = True) -> bool:
         return self._add_to(self._rules.ruleset, removes=removes) != self._rules.ruleset
 
     def _repair_if_outdated(self) -> None:
-        is_outdated = self._is_outdated()
-        self._lacks_limits = is_outdated and self._is_outdated(removes=False)
-        if is_outdated and not self._is_repairing:
+        needs_repair = self._needs_repair()
+        self._lacks_limits = needs_repair and self._is_outdated(removes=False)
+        if needs_repair and not self._is_repairing:
             self._is_repairing = True
             self._start_task("pools.declarations", self._repair())
 
@@ -108,9 +139,11 @@ class LimitDefaults:
 
     async def _repair(self) -> None:
         try:
-            while self._is_outdated():
+            while self._needs_repair():
                 # Give the node that handled the registration a chance to write the limits first.
                 await asyncio.sleep(REGISTER_RETRY_MS / 1000)
+                if not self._is_outdated():
+                    continue
                 try:
                     await self._registry.load()  # a stale copy would undo a newer declaration
                     await self._add()

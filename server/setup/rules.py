@@ -7,7 +7,9 @@ from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.core.ids import partition_of
 from perdure.core.task_supervisor import Supervisor
+from perdure.engine.tables.pools import home_key
 from perdure.node.builtin.limit_service import add_limit_service
 from perdure.node.builtin.services import BuiltinServices
 from perdure.node.config.coalescing import rules_in_effect
@@ -48,7 +50,8 @@ async def open_rules(
 
     rule_store.on_change(offer)
 
-    limits = LimitDefaults(registry, rule_store, clock, supervisor.start)
+    is_drained = partial(_is_drained, partitions)
+    limits = LimitDefaults(registry, rule_store, clock, supervisor.start, is_drained)
     _keep_settings(registry, rule_store, limits, clock, partitions)
     await retry_until_available(partial(rule_store.open, entropy), "the rules", clock, entropy)
     limits.start()
@@ -96,3 +99,13 @@ def _keep_settings(
 
     rule_store.on_change(use_settings)
     registry.on_change(use_settings)
+
+
+def _is_drained(partitions: Callable[[], Sequence[LocalPartition]], pool: str) -> bool:
+    """Returns whether this node manages a top-level shared pool, and nothing is waiting in it."""
+    for local in partitions():
+        processor = local.processor
+        if processor.partition == partition_of(home_key(pool), processor.partition_count):
+            row = processor.store.pools.get(pool.encode()) if local.leader.is_leading else None
+            return local.leader.is_leading and (row is None or not row.waiting)
+    return False

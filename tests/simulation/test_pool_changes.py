@@ -91,6 +91,7 @@ def test_backlog_follows_a_rename_and_its_rollback(backend: Backend) -> None:
         await provider.deploy(NEW)
         assert await provider.count_after(20) <= 4
         assert set(provider.waiting()) == {"@new"}
+        assert all(set(store.ruleset.rules) == {"@new"} for store in backend.stores())
         await provider.deploy(OLD, version="1")
         assert await provider.count_after(20) <= 6
         assert set(provider.waiting()) == {"@old"}
@@ -163,3 +164,16 @@ def test_calls_move_once_the_upgrade_is_complete() -> None:
         assert await provider.count_after(120) == 2
 
     play(backend, [], scenario)
+
+
+def test_old_limit_holds_while_calls_cannot_move() -> None:
+    backend = Cluster(random.Random(1), 400, is_upgrading=True)
+
+    async def scenario(provider: Provider) -> None:
+        await provider.send()
+        await provider.deploy(NEW)
+        assert backend.is_on_old_version
+        assert await provider.count_after(120) <= 4
+        assert set(provider.waiting()) == {"@new"}
+
+    play(backend, [OLD], scenario)
