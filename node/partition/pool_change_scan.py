@@ -73,32 +73,39 @@ class PoolChangeScan:
         if current is None:
             self._is_busy, self._digest = False, None
             return
-        if store.apply_version < POOL_CHANGES or not current.has_limits(store.ruleset.version):
+        if store.apply_version < POOL_CHANGES:
             self._continue_in(POOL_SCAN_RETRY_MS)
             return
         if current.digest != self._digest:
             self._digest, self._lower, self._revisits = current.digest, b"", []
-        ids = self._next_page()
-        changes = tuple(filter(None, (self._visit(current, id) for id in ids)))
-        is_done = self._lower is None and not self._revisits and not changes
-        is_waiting = self._lower is None and not changes and not is_done
-        pause_ms = _REVISIT_MS if is_waiting else _PAUSE_MS
-        # The old digest must go even if nothing moves here, because the invoker moves calls too.
-        if not changes and not is_done and store.sequences.get(POOLS_DIGEST) == _INCOMPLETE:
-            self._continue_in(pause_ms)
+        position = self._lower, [*self._revisits]
+        changes = tuple(filter(None, (self._visit(current, id) for id in self._next_page())))
+        if changes and not current.has_limits(store.ruleset.version):
+            self._lower, self._revisits = position
+            self._continue_in(POOL_SCAN_RETRY_MS)
             return
+        is_at_end = self._lower is None and not changes
+        if is_at_end and not self._revisits:
+            self._record(ChangePools((), current.digest), 0)
+            return
+        pause_ms = _REVISIT_MS if is_at_end else _PAUSE_MS
+        # The old digest must go even if nothing moves here, because the invoker moves calls too.
+        if changes or store.sequences.get(POOLS_DIGEST) != _INCOMPLETE:
+            self._record(ChangePools(changes, _INCOMPLETE), pause_ms)
+        else:
+            self._continue_in(pause_ms)
 
+    def _record(self, command: ChangePools, pause_ms: int) -> None:
         def on_applied(_: Outcome) -> None:
-            for change in changes:  # It has been skipped if it has just started.
-                if isinstance(store.invocations.get(change.id), Invoked):
+            for change in command.changes:  # It has been skipped if it has just started.
+                if isinstance(self._store.invocations.get(change.id), Invoked):
                     self._revisit(change.id)
             self._continue_in(pause_ms)
 
         try:
-            command = ChangePools(changes, current.digest if is_done else _INCOMPLETE)
             self._propose(command, on_applied)
         except PerdureError:
-            self._digest = None
+            self._digest = None  # starts over
             self._continue_in(POOL_SCAN_RETRY_MS)
 
     def _next_page(self) -> list[InvocationId]:
