@@ -26,6 +26,7 @@ class CurrentPools:
 
     Attributes:
         digest: Identifies the handlers' pools. It is 0 if there are none, and otherwise even.
+        trusted_after_ms: Calls that were created later got these pools when they were accepted.
         has_limits: Returns whether the pools' limits are in force in a partition, given the version
             of its rules. An invocation that moved earlier would find its new pool unlimited.
     """
@@ -40,7 +41,7 @@ class CurrentPools:
         self._registry = registry
         self._pools = pools
         self._batched = batched
-        self._trusted_after_ms = 0
+        self.trusted_after_ms = 0
         self.has_limits = has_limits
         text = repr(sorted((handler, each.describe()) for handler, each in pools.items()))
         digest = int.from_bytes(blake2b(text.encode(), digest_size=7).digest())
@@ -48,10 +49,12 @@ class CurrentPools:
 
     def succeed(self, former: "CurrentPools | None", now_ms: int) -> None:
         """Records since when the pools have been the same, given those known before."""
-        if former is not None and former.digest == self.digest:
-            self._trusted_after_ms = former._trusted_after_ms
+        if former is None:
+            self.trusted_after_ms = now_ms
+        elif former.digest == self.digest or not former._registry.latest:  # or no earlier code
+            self.trusted_after_ms = former.trusted_after_ms
         else:
-            self._trusted_after_ms = now_ms + _SPREAD_MS
+            self.trusted_after_ms = now_ms + _SPREAD_MS
 
     def find_change(
         self, store: PartitionStore, id: InvocationId, spec: Spec, handler: str
@@ -67,7 +70,7 @@ class CurrentPools:
         pools = (pools or _NO_POOLS).for_key(spec.target.key)
         names = old.pools if old is not None else ()
         # This avoids reading the input. Only a change of placeholders leaves the names plausible.
-        if pools.fits(names) and (pools.is_constant or spec.created_at_ms > self._trusted_after_ms):
+        if pools.fits(names) and (pools.is_constant or spec.created_at_ms > self.trusted_after_ms):
             return None
         entry = store.journal.get(id, index_suffix(0))
         assert entry is not None, "an unfinished invocation has its input"

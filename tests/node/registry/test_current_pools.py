@@ -74,3 +74,11 @@ def test_digest_depends_on_the_templates_but_not_on_their_order() -> None:
     assert current("").digest == 0
     assert current("@a @b").digest == current("@b @a").digest
     assert current("@a/{input:/user}").digest != current("@a/{input:/tenant}").digest
+
+
+def test_calls_are_checked_for_a_while_after_a_change() -> None:
+    first, same, changed = current("@a"), current("@a"), current("@b")
+    same.succeed(first, FIRST_MS + 5)
+    changed.succeed(first, FIRST_MS + 5)
+    assert same.trusted_after_ms == FIRST_MS
+    assert changed.trusted_after_ms > FIRST_MS + 5  # Another node may not know of it yet.
