@@ -102,7 +102,7 @@ def _outline(ledger: Ledger) -> list[object]:
     """Returns a value that changes with the versions, the verdicts, and the size of a baseline."""
     return [
         (
-            (record.key, record.since_ms, record.is_in_use),
+            (record.key, record.since_ms, record.is_in_use, record.was_withdrawn),
             [
                 (name, e.is_failing, min(e.baseline.calls, _CALLS_SIGNIFICANT_MAX).bit_length())
                 for name, e in record.handlers.items()

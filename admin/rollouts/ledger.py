@@ -29,7 +29,13 @@ class VersionRecord(msgspec.Struct, omit_defaults=True):
     since_ms: int
     # Whether it receives new calls on any node. Stopping its workers isn't enough to change this.
     is_in_use: bool = False
+    was_withdrawn: bool = False
     handlers: dict[str, HandlerRecord] = {}
+
+    def begin_trial(self, now_ms: int) -> None:
+        """Forgets earlier failures, whose cause, such as a missing migration, may be gone."""
+        self.since_ms = now_ms
+        self.handlers = {name: HandlerRecord(each.usual) for name, each in self.handlers.items()}
 
     @property
     def is_guilty(self) -> bool:
@@ -60,6 +66,10 @@ class Ledger(msgspec.Struct):
             if not record.is_in_use:
                 self._put_in_use(record, versions, active, now_ms)
         for record in self.records:
+            is_withdrawn = versions[record.key].is_withdrawn
+            if record.was_withdrawn and not is_withdrawn:
+                record.begin_trial(now_ms)
+            record.was_withdrawn = is_withdrawn
             if record.is_in_use and record.key not in routed:
                 record.is_in_use = not any(map(versions[record.key].is_alternative_to, active))
         self._drop_oldest(versions)
@@ -74,6 +84,7 @@ class Ledger(msgspec.Struct):
             if name not in record.handlers and len(record.handlers) >= _HANDLERS_MAX:
                 continue
             handler = record.handlers.setdefault(name, HandlerRecord())
+            handler.is_blamed &= is_new or handler.is_failing
             is_on_trial = is_new and (age_ms < TRIAL_MS or handler.usual.calls < TROUBLED_MIN)
             is_compared = handler.is_blamed if handler.recent.calls else is_on_trial
             baseline = _baseline(earlier, name) if is_compared else handler.usual
@@ -153,9 +164,7 @@ class Ledger(msgspec.Struct):
         ):
             record.since_ms = 0
         elif replaced:
-            record.since_ms = now_ms
-            # The cause of its earlier failures, such as a missing migration, may be gone.
-            record.handlers = {k: HandlerRecord(e.usual) for k, e in record.handlers.items()}
+            record.begin_trial(now_ms)
         self.records = [*(each for each in self.records if each is not record), record]
 
     def _drop_oldest(self, versions: Versions) -> None:

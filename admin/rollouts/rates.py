@@ -8,7 +8,8 @@ TROUBLED_MIN = 5
 _SHARE_MIN = 0.05
 _FACTOR = 3
 # The natural logarithm of how much better the new rate must explain the calls than the usual one.
-_EVIDENCE_MIN = 6.5
+# Chance has more opportunities with a handler that is known to fail now and then.
+_EVIDENCE_MIN, _FALLIBLE_EVIDENCE_MIN = 6.5, 11
 # A handler has recovered after enough calls to expect this many failures at its bad rate.
 _RECOVERY_FAILURES = 10
 # Older calls fade out beyond this number.
@@ -46,7 +47,7 @@ def is_worse(now: Tally, usual: Tally) -> bool:
     rate = _estimate(usual)
     outcomes = (now.troubled, rate), (now.calls - now.troubled, 1 - rate)
     evidence = sum(count * log(count / now.calls / share) for count, share in outcomes if count)
-    return evidence >= _EVIDENCE_MIN
+    return evidence >= (_FALLIBLE_EVIDENCE_MIN if usual.troubled else _EVIDENCE_MIN)
 
 
 def _estimate(usual: Tally) -> float:
