@@ -101,6 +101,13 @@ groups:
         annotations:
           summary: "sticky invocations in {{ $labels.cluster_name }} are waiting for {{ $value }} hosts that have no worker"
           description: "`perdure cluster status` lists the hosts. Start a worker there, or move the invocations to another host."
+      - alert: PerdureNewVersionFailing
+        expr: max by (cluster_name, program, version) (perdure_version_failing_handlers) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "version {{ $labels.version }} in {{ $labels.cluster_name }} fails clearly more often than the last good one"
+          description: "`perdure cluster status` shows the handlers. Deploy a fix, or run `perdure rollback`."
       - alert: PerdureFailureRateHigh
         # Django's tasks share a handler, which is reported only if none of its tasks is.
         expr: >-

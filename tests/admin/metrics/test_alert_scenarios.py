@@ -103,6 +103,7 @@ MUST_BE_ZERO = {
     "WorkerSlotsBlocked": "perdure_worker_problems problem=blocked_slots",
     "StickyHostMissing": "perdure_worker_problems problem=missing_host",
     "WorkStalled": "perdure_stalled_queues",
+    "NewVersionFailing": "perdure_version_failing_handlers",
     "InvocationsKeepFailing": "perdure_invoker_failing",
     "InvocationsPaused": "perdure_invocations_paused",
     "SagaIncomplete": "perdure_incomplete_sagas_total",
