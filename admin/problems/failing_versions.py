@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Iterable, Iterator
 
 from perdure.admin.problems.problem_text import compose, link, linked_problem, list_spans
-from perdure.admin.problems.problem_types import Problem, Severity, Spans
+from perdure.admin.problems.problem_types import Problem, ProblemAction, Severity, Spans
 from perdure.admin.rollouts.findings import FailingHandler, Rollout
 
 
@@ -24,9 +24,9 @@ def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
         if rollout.previous_version is not None:
             target = shlex.quote(rollout.previous_version)
             advice = compose("deploy a fix, or run `perdure rollback {}`", target)
-        yield linked_problem(
-            Severity.WARNING, compose("the new {} is failing: {}", subject, handlers), advice
-        )
+        what = compose("the new {} is failing: {}", subject, handlers)
+        action = ProblemAction("roll_back", "deployment", rollout.deployment)
+        yield linked_problem(Severity.WARNING, what, advice, actions=[action])
 
 
 def _describe(failing: FailingHandler) -> Spans:

@@ -143,18 +143,3 @@ def test_only_other_code_is_a_new_version(browser, program, tmp_path):
         program.write_text(PROGRAM + "# changed\n")
         register(program, "--only", "Mail")
         banners.filter(has_text="Mail").wait_for()
-
-
-def test_rollback_needs_a_worker_that_takes_new_calls(browser, program, tmp_path):
-    with (
-        visiting(browser, tmp_path) as (node, visitor),
-        connected(program, node.ingress_url, "--grace", "600") as old,
-    ):
-        node.call("Cart/ada/buy/send", True)
-        program.write_text(PROGRAM + "# changed\n")
-        with connected(program, node.ingress_url):
-            button = visitor.open("deployments").get_by_role("button", name="Roll back")
-            button.wait_for()
-            old.terminate()
-            button.wait_for(state="detached", timeout=60_000)
-            assert old.poll() is None

@@ -1,4 +1,4 @@
-// Statistics of completed invocations: error rates, latency percentiles and version comparisons.
+// Statistics of completed invocations: error rates and latency percentiles.
 
 import { duration } from "./times.js";
 
@@ -165,64 +165,3 @@ export function curve(points, statuses, minute, count) {
   }
   return found;
 }
-
-const CALLS_MIN = 5;
-const BAD_SHARE = 0.05;
-const WORSE = 3;
-// At or above this failure rate, any increase counts, because a high rate can't triple.
-const NEARLY_ALL = 0.9;
-
-/** @typedef {{ deployment: any, former: any, services: string[], now: Side, before: Side, isBad: boolean }} Change
- * @typedef {{ ended: number, failed: number, failing: number, p95: number | null, measuredUpToMs: number }} Side */
-
-/**
- * Compares each latest deployment with its predecessor for the same services.
- * @param {any[]} deployments  Oldest first, each with its `use`.
- * @param {any[]} handlers  Rows of the history.
- * @param {any[]} failures  The overview's failure groups.
- * @returns {Change[]}
- */
-export function changes(deployments, handlers, failures) {
-  /** @type {Change[]} */
-  const found = [];
-  for (const [index, deployment] of deployments.entries()) {
-    /** @type {Map<any, string[]>} */
-    const formers = new Map();
-    for (const service of deployment.use.latest_of) {
-      const serving = deployments.slice(0, index).filter((each) => each.services.some((/** @type {any} */ { name }) => name === service));
-      const former = serving[serving.length - 1];
-      if (former) formers.set(former, [...(formers.get(former) ?? []), service]);
-    }
-    for (const [former, services] of formers) {
-      const now = side(deployment, services, handlers, failures);
-      const before = side(former, services, handlers, failures);
-      // An error that occurs on both versions isn't the new one's fault, so it can't cause the warning. It still counts in
-      // the displayed rates, which therefore differ at least as much as the ones compared here.
-      const own = side(deployment, services, handlers, failures.filter((group) => !group.deployments.includes(former.id)));
-      const [rate, usual] = [trouble(own), trouble(before)];
-      const isBad = own.ended + own.failing >= CALLS_MIN && rate > usual && rate >= Math.max(BAD_SHARE, Math.min(WORSE * usual, NEARLY_ALL));
-      found.push({ deployment, former, services, now, before, isBad });
-    }
-  }
-  return found;
-}
-
-/** @param {any} deployment @param {string[]} services @param {any[]} handlers @param {any[]} failures @returns {Side} */
-function side(deployment, services, handlers, failures) {
-  const rows = handlers.filter((row) => row.deployment === deployment.id && services.includes(row.service));
-  const { ended, failed, measuredUpToMs, durations } = total(rows);
-  // An invocation that fails before its first step isn't pinned to a deployment yet, so attribute
-  // it to the latest one.
-  const isOwn = (/** @type {any} */ group) =>
-    services.includes(group.service) &&
-    (group.deployments.includes(deployment.id) ||
-      (group.deployments.length === 0 && deployment.use.latest_of.includes(group.service) && group.first_at >= deployment.created_at));
-  const failing = failures.filter(isOwn).reduce((sum, group) => sum + (group.by_deployment?.[deployment.id] ?? group.count), 0);
-  return { ended, failed, failing, p95: percentile(durations, 0.95), measuredUpToMs };
-}
-
-/**
- * Returns the fraction of calls that have failed or are currently failing.
- * @param {Side} side @returns {number}
- */
-export const trouble = ({ ended, failed, failing }) => (ended + failing === 0 ? 0 : (failed + failing) / (ended + failing));

@@ -3,10 +3,10 @@
 import { useState } from "../vendor/libraries.js";
 import { placeOf } from "../lib/services.js";
 import { counted, grouped } from "../lib/sizes.js";
-import { path, send, useData } from "../parts/api.js";
+import { path, send } from "../parts/api.js";
 import { Ago, Empty, Heading, Id, Missing } from "../parts/basics.js";
 import { Dialog } from "../parts/dialog.js";
-import { DeployWatch, useDeployments } from "../parts/deploy-watch.js";
+import { DeployWatch, useDeployments, useRollouts } from "../parts/deploy-watch.js";
 import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
 import { FirstService } from "../parts/first-service.js";
 import { html } from "../parts/html.js";
@@ -21,12 +21,12 @@ const isNeeded = (/** @type {any} */ use) => use.latest_of.length > 0 || use.unf
 export default function Deployments({ parts }) {
   const chosen = parts[1];
   const { all, error, isComplete, reload } = useDeployments();
-  const history = useData("perdure/history?range=1h", { every: 10_000 });
-  const overview = useData("perdure/overview", { every: 10_000 });
+  const rollouts = useRollouts();
   const [dialog, open] = useState(/** @type {"register" | "remove" | null} */ (null));
   if (!all) return html`<${Heading} title="Deployments">Deployments<//><${Missing} data=${{ value: null, error, reload }} what="deployments" />`;
   const known = all.filter((/** @type {any} */ each) => !chosen || each.id === chosen).reverse();
   const rows = filtered(known, (/** @type {any} */ each) => [each.id, placeOf(each), ...each.services.map((/** @type {any} */ { name }) => name)]);
+  const compared = rollouts.value?.rollouts.filter((/** @type {any} */ { previous, failing }) => previous || failing.length > 0) ?? [];
   const unneeded = isComplete ? known.filter((/** @type {any} */ { use }) => !isNeeded(use)) : [];
   return html`
     <header class="page-head">
@@ -40,7 +40,7 @@ export default function Deployments({ parts }) {
     ${known.length === 0 && (chosen
       ? html`<${Empty} title="Deployment not found."><a href="deployments">All deployments</a><//>`
       : html`<${FirstService} onDone=${reload} />`)}
-    ${!chosen && history.value && overview.value && html`<${DeployWatch} all=${all} handlers=${history.value.handlers} failures=${overview.value.failures} onDone=${reload} />`}
+    ${!chosen && html`<${DeployWatch} of=${compared} onDone=${() => { reload(); rollouts.reload(); }} />`}
     <${Long} rows=${rows}>${(/** @type {any[]} */ drawn) => html`<ul class="cards">${drawn.map((each) => html`<${Deployment} key=${each.id} of=${each} isComplete=${isComplete} />`)}</ul>`}<//>
     ${dialog === "register" && html`<${Register} onClose=${() => open(null)} onDone=${reload} />`}
     ${dialog === "remove" && html`<${Remove} of=${unneeded} onClose=${() => open(null)} onDone=${reload} />`}

@@ -10,7 +10,7 @@ import { countText, sum, verdict } from "../lib/totals.js";
 import { Actions } from "../parts/actions.js";
 import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown, Problems, Took } from "../parts/basics.js";
-import { DeployWatch, useDeployments } from "../parts/deploy-watch.js";
+import { DeployWatch, useDeployments, useRollouts } from "../parts/deploy-watch.js";
 import { Long } from "../parts/filter.js";
 import { History, time, useMinute, useRange } from "../parts/history.js";
 import { html, lazy } from "../parts/html.js";
@@ -38,6 +38,8 @@ const NUMBERS = [
 
 /** @param {{ severity: string }} problem */
 const isCritical = ({ severity }) => severity === "critical";
+/** A failing version has its own banner. @param {any} problem */
+const isFailingVersion = ({ actions }) => actions?.some((/** @type {any} */ { verb }) => verb === "roll_back");
 
 export default function Overview() {
   const cluster = useData("perdure/cluster", { topics: "cluster" });
@@ -48,18 +50,21 @@ export default function Overview() {
   const registered = useData("services", { every: MINUTE, topics: "registry" }).value?.services;
   const inFlight = useData("perdure/overview/history", { every: MINUTE / 2 }).value;
   const deployments = useDeployments();
+  const rollouts = useRollouts();
   const minute = useMinute();
   const found = data.value;
   if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${data} what="the overview" />`;
   const failing = sum(found.statuses, ["backing-off"]);
   const incompleteSagas = history.value?.incomplete_sagas ?? 0;
   const { mismatches, problems, failures } = separateMismatches(cluster.value.problems, found);
+  const badVersions = rollouts.value?.rollouts.filter((/** @type {any} */ each) => each.failing.length > 0) ?? [];
+  const others = problems.filter((each) => !isCritical(each) && !isFailingVersion(each));
   const isNew = may("cluster") && deployments.all?.length === 0 && found.services.length === 0;
   const title = failing.count ? `● ${failing.text} failing – Overview` : "Overview";
   return html`
     <${Heading} title=${title}><${Headline} text=${verdict(problems, { ...found, failures }, incompleteSagas, failed.value)} /><//>
-    <${Problems} of=${[...problems.filter(isCritical), ...mismatches, ...problems.filter((each) => !isCritical(each))]} onDone=${cluster.reload} />
-    ${deployments.all && history.value && html`<${DeployWatch} all=${deployments.all} handlers=${history.value.handlers} failures=${found.failures} onDone=${deployments.reload} isOnlyBad=${true} />`}
+    <${Problems} of=${[...problems.filter(isCritical), ...mismatches, ...others]} onDone=${cluster.reload} />
+    <${DeployWatch} of=${badVersions} onDone=${() => [rollouts, cluster, deployments].forEach(({ reload }) => reload())} />
     <ul class="numbers">${NUMBERS.map((number) => html`<${Number} key=${number.view} of=${number} statuses=${found.statuses} points=${inFlight?.points ?? []} minute=${minute} />`)}</ul>
     ${incompleteSagas > 0 && html`<${IncompleteSagas} count=${incompleteSagas} />`}
     ${found.deadlocks.length > 0 && html`<${Deadlocks} of=${found.deadlocks} />`}

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compare } from "../../../../admin/ui/static/lib/comparisons.js";
 import { completions, excluding, formatFilter, parseFilter } from "../../../../admin/ui/static/lib/filters.js";
-import { changes, curve, percent, percentile, percentileText, slowestSteps, spentAt, total, trouble } from "../../../../admin/ui/static/lib/history.js";
+import { curve, percent, percentile, percentileText, slowestSteps, spentAt, total } from "../../../../admin/ui/static/lib/history.js";
 import { joined } from "../../../../admin/ui/static/lib/journal.js";
 import { example } from "../../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../../admin/ui/static/lib/sentences.js";
@@ -185,33 +185,6 @@ test("a timeline is zoomed around a place, and stays within its ends", () => {
   const scale = stretches([0, 10, 86_400_000], true);
   assert.ok(placeOf(scale, 10) < 1e-6);
   for (const at of [0, 5, 1000]) assert.ok(Math.abs(momentAt(scale, placeOf(scale, at)) - at) < 1e-3);
-});
-
-test("a new version that fails is compared with the one before", () => {
-  const former = { id: "dp_1", created_at: "2026-01-01T00:00:00Z", services: [{ name: "Mails" }], use: { latest_of: [] } };
-  const latest = { id: "dp_2", created_at: "2026-01-02T00:00:00Z", services: [{ name: "Mails" }], use: { latest_of: ["Mails"] } };
-  const row = (deployment, ended, failed) => ({ service: "Mails", handler: "confirm", deployment, ended, failed, duration_ms: 9, turn_ms: 0, durations: [0, ended], slowest: [] });
-  const group = { service: "Mails", deployments: [], first_at: "2026-01-02T00:00:09Z", count: 20 };
-  const [change] = changes([former, latest], [row("dp_1", 100, 1), row("dp_2", 2, 0)], [group]);
-  assert.deepEqual([change.services, change.now.failing, change.before.failing, change.isBad], [["Mails"], 20, 0, true]);
-  assert.equal(changes([former, latest], [row("dp_1", 100, 1), row("dp_2", 100, 2)], [])[0].isBad, false);
-  assert.deepEqual(changes([latest], [], [group]), []);
-  const takenBack = [{ ...former, use: { latest_of: ["Mails"] } }, { ...latest, use: { latest_of: [] } }];
-  assert.deepEqual(changes(takenBack, [], [group]), []);
-});
-
-test("a warning about a new version agrees with the rates that it shows", () => {
-  const former = { id: "dp_1", created_at: "2026-01-01T00:00:00Z", services: [{ name: "Mails" }], use: { latest_of: [] } };
-  const latest = { ...former, id: "dp_2", use: { latest_of: ["Mails"] } };
-  const row = (deployment, ended, failed) => ({ service: "Mails", deployment, ended, failed, durations: [], slowest: [] });
-  const group = (counts) => ({ service: "Mails", deployments: Object.keys(counts), by_deployment: counts, count: Object.values(counts).reduce((a, b) => a + b) });
-  const compared = (rows, groups) => changes([former, latest], rows, groups)[0];
-  const fixed = compared([row("dp_2", 15, 1)], [group({ dp_1: 9 })]);
-  assert.deepEqual([trouble(fixed.now), trouble(fixed.before), fixed.isBad], [1 / 15, 1, false]);
-  const outage = compared([row("dp_1", 100, 0)], [group({ dp_1: 2, dp_2: 30 })]);
-  assert.deepEqual([outage.now.failing, outage.before.failing, outage.isBad], [30, 2, false]);
-  assert.equal(compared([row("dp_1", 10, 4), row("dp_2", 10, 10)], []).isBad, true);
-  assert.equal(compared([row("dp_1", 10, 10), row("dp_2", 10, 10)], []).isBad, false);
 });
 
 test("a rounded share is neither none nor all", () => {

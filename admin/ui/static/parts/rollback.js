@@ -1,0 +1,44 @@
+// The rollback dialog, which returns all calls to the last good version.
+
+import { useState } from "../vendor/libraries.js";
+import { someOf } from "../lib/sizes.js";
+import { send } from "./api.js";
+import { Dialog } from "./dialog.js";
+import { html } from "./html.js";
+
+/** Displays the commands in a message from the server as code. @param {string} text */
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
+/** @param {{ of: any, onClose: () => void, onDone: () => void }} props  `of` is a rollout. */
+export function Rollback({ of: { program, services, previous, previous_version }, onClose, onDone }) {
+  const [{ isWaiting = false, error = "", cautions = null }, setState] = useState(/** @type {{ isWaiting?: boolean, error?: string, cautions?: string[] }} */ ({}));
+  const target = html`<strong>${program ? `version ${previous_version} of ${program}` : `deployment ${previous}`}</strong>`;
+  async function act() {
+    setState({ isWaiting: true });
+    try {
+      const done = await send("POST", "perdure/rollback", { version: previous });
+      if (done.cautions.length > 0) setState({ cautions: done.cautions });
+      else onClose();
+    } catch (problem) {
+      setState({ error: /** @type {Error} */ (problem).message });
+    }
+    onDone();
+  }
+  if (cautions) {
+    return html`<${Dialog} title="Rolled back" onClose=${onClose}>
+      <p>Calls now go to ${target}.</p>
+      ${cautions.map((caution) => html`<p class="message" role="alert">${withCode(caution)}</p>`)}
+      <div class="dialog-buttons"><button type="button" class="main" onClick=${onClose}>Close</button></div>
+    <//>`;
+  }
+  return html`<${Dialog} title="Roll back to the last good version?" onClose=${onClose}>
+    <p>New calls to ${someOf(services)} will go to ${target} again.${" "}
+      ${program ? "Unfinished invocations will move too, if their journals fit its code." : "Invocations that started on the new deployment will stay on it."}</p>
+    ${isWaiting && html`<p class="muted" role="status">Waiting for the old version to serve…</p>`}
+    ${error && html`<p class="message bad" role="alert">${withCode(error)}</p>`}
+    <div class="dialog-buttons">
+      <button type="button" onClick=${onClose}>${isWaiting ? "Close" : "Cancel"}</button>
+      <button type="button" class="main" disabled=${isWaiting} onClick=${act}>Roll back</button>
+    </div>
+  <//>`;
+}
