@@ -10,7 +10,9 @@ from perdure.admin.rollouts.findings import FailingHandler, Rollout
 
 def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
     """Yields a warning for each version that has failing handlers."""
+    preferred: dict[str, Rollout] = {}
     for rollout in rollouts:
+        is_replaced = preferred.setdefault(rollout.program or rollout.version, rollout) != rollout
         if not rollout.failing:
             continue
         version = link("deployment", rollout.deployment, rollout.version)
@@ -21,7 +23,9 @@ def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
         )
         handlers = list_spans(map(_describe, rollout.failing))
         advice = compose("deploy a fix")
-        if rollout.previous_version is not None:
+        if is_replaced:
+            advice = compose("another version has replaced it, so stop its workers")
+        elif rollout.previous_version is not None:
             target = shlex.quote(rollout.previous_version)
             advice = compose("deploy a fix, or run `perdure rollback {}`", target)
         what = compose("the new {} is failing: {}", subject, handlers)

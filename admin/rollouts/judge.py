@@ -15,10 +15,10 @@ from perdure.cluster.metadata.compressed_values import CompressedRegisters
 from perdure.cluster.metadata.register_store import Conflict, MetadataStore, Versioned
 from perdure.core.structured_logging import logger
 from perdure.node.registry.model import Registry
+from perdure.node.snapshots.formats.saved_registers import ROLLOUTS_KEY
 
 log = logger("admin")
 
-KEY = "rollouts"
 # A change that affects no verdict is stored after this long.
 _SAVE_MS = 600_000
 _CALLS_SIGNIFICANT_MAX = 128
@@ -49,7 +49,7 @@ class Judge:
             MetadataUnavailable: The metadata can't be read now.
         """
         if self._reader is None:
-            if (stored := await self._metadata.get(KEY)) is not None:
+            if (stored := await self._metadata.get(ROLLOUTS_KEY)) is not None:
                 self._ledger = msgspec.msgpack.decode(stored.value, type=Ledger)
                 self._version, self._saved_outline = stored.version, _outline(self._ledger)
             self._reader = CallReader(self._ledger.saved_at_ms)
@@ -89,12 +89,12 @@ class Judge:
         if outline == self._saved_outline and not (is_due and self._has_unsaved_calls):
             return
         value = msgspec.msgpack.encode(Ledger(ledger.records, now_ms))
-        outcome = await self._metadata.cas(KEY, self._version, value)
+        outcome = await self._metadata.cas(ROLLOUTS_KEY, self._version, value)
         if isinstance(outcome, Versioned):
             self._version, self._saved_outline = outcome.version, outline
             ledger.saved_at_ms, self._has_unsaved_calls = now_ms, False
         elif isinstance(outcome, Conflict):  # after an unconfirmed write, or a former judge's
-            stored = await self._metadata.get(KEY)
+            stored = await self._metadata.get(ROLLOUTS_KEY)
             self._version = stored.version if stored is not None else None
 
 

@@ -20,7 +20,7 @@ class NodeCalls(msgspec.Struct, frozen=True, kw_only=True):
     """What one node knows of the deployments.
 
     `routed` lists those that receive its new calls, and `serving` also includes the others that
-    have workers there.
+    have workers there and aren't withdrawn.
     """
 
     node: int

@@ -1,13 +1,13 @@
 """Groups the registry's deployments into the versions that are judged."""
 
-import re
-
 import msgspec
 
 from perdure.node.registry.model import Deployment, Registry
-from perdure.node.registry.versions import PROGRAM, VERSION, is_program, preferred_version
-
-_SHORTENED = re.compile(r"~[0-9a-f]{12}$")
+from perdure.node.registry.versions import (
+    PROGRAM,
+    code_version,
+    preferred_version,
+)
 
 
 class Version(msgspec.Struct):
@@ -48,22 +48,11 @@ def group_versions(registry: Registry) -> dict[str, Version]:
     preferred = {preferred_version(registry, service).id for service in registry.latest}
     versions: dict[str, Version] = {}
     for deployment in sorted(registry.deployments.values(), key=lambda each: each.created_at_ms):
-        version = Version(deployment.metadata.get(PROGRAM, ""), _name_of(deployment))
+        version = Version(
+            deployment.metadata.get(PROGRAM, ""), code_version(deployment) or deployment.id
+        )
         version = versions.setdefault(version.key, version)
         version.deployments.append(deployment)
         version.services.update(deployment.services)
         version.is_preferred |= deployment.id in preferred
     return versions
-
-
-def _name_of(deployment: Deployment) -> str:
-    """Returns a version without the services that ``--only`` appends, as in ``1a2b+Gpu``.
-
-    A long list of services ends with a hash. Any other suffix is the user's, as in ``1.0+build5``.
-    """
-    if not is_program(deployment):
-        return deployment.id
-    version = deployment.metadata.get(VERSION, "")
-    code, _, suffix = version.rpartition("+")
-    is_selection = _SHORTENED.search(suffix) or deployment.services.keys() <= {*suffix.split(",")}
-    return code if code and is_selection else version

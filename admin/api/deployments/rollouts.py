@@ -25,6 +25,7 @@ from perdure.admin.rollouts.versions import group_versions
 from perdure.core.errors import PerdureError
 from perdure.core.ids import PartitionId
 from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import WITHDRAWN_VERSIONS
 from perdure.node.registry.versions import find_version, is_program
 
 log = logger("admin")
@@ -107,6 +108,8 @@ async def _judge(context: Context, *, is_final: bool = False) -> Rollouts:
         reports, now_ms = [_report(context), *others.results.values()], context.clock.now_ms()
         judge.update(context.registry.registry, reports, now_ms, is_complete=not others.failed)
         try:
+            # Release 0.13.0 would count each write as a change that its backup lacks.
+            context.gateway.check_version(WITHDRAWN_VERSIONS, "stored baselines")
             async with asyncio.timeout(_WAIT_S):
                 await judge.save(now_ms, is_final=is_final)
         except (PerdureError, TimeoutError) as error:
@@ -124,6 +127,7 @@ def _report(context: Context) -> NodeCalls:
     counts.keep(registry.deployments)
     chosen = {find_version(registry, name, context.registry.presence) for name in registry.latest}
     staffed = {each.deployment for each in context.processes()}
+    withdrawn = {id for id, each in registry.deployments.items() if each.is_withdrawn}
     routed = {
         id
         for id in chosen
@@ -133,7 +137,7 @@ def _report(context: Context) -> NodeCalls:
         node=context.runtime.identity.node_id,
         started_at_ms=context.activity.history.since_ms,
         routed=sorted(routed),
-        serving=sorted(routed | staffed),
+        serving=sorted(routed | (staffed - withdrawn)),
         handlers=[
             HandlerCalls(id, task or f"{service}/{handler}", Tally(troubled, good + troubled))
             for (id, service, handler, task), (good, troubled) in counts.rows.items()

@@ -23,6 +23,7 @@ ORIGIN_KEY = "origin"
 TAKEOVER_KEY = "takeover"
 SPLIT_KEY = "split"
 WRITER_KEY = "backup-writer"
+ROLLOUTS_KEY = "rollouts"
 _INSTALLATION_KEY = "installation"
 LEFT_OUT = {
     CLUSTER_KEY: "a restored cluster has an identity of its own",
@@ -33,6 +34,7 @@ LEFT_OUT = {
     TAKEOVER_KEY: "it says which destinations this cluster may take over",
     SPLIT_KEY: "it has no split in progress",
     WRITER_KEY: "it begins a backup of its own",
+    ROLLOUTS_KEY: "it holds only statistics, which are written after the last backup",
     "access-file/": "each node publishes the digest of its access file",
     "audit/": "its nodes begin new audit logs",
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",

@@ -5,6 +5,7 @@ import random
 import pytest
 from tests.admin.rollouts.site import BUY, MINUTE_MS, Site
 
+from perdure.admin.problems.failing_versions import failing_version_problems
 from perdure.admin.rollouts.rates import HandlerRecord, Tally
 
 
@@ -144,6 +145,8 @@ def test_failing_version_is_reported_for_as_long_as_any_node_runs_it(site):
     site.calls(bad=5)
     site.deploy("v3", nodes=[1, 2])
     assert [(e.version, len(e.failing)) for e in site.rollouts] == [("v3", 0), ("v2", 1)]
+    (problem,) = failing_version_problems(site.rollouts)
+    assert problem.advice == "another version has replaced it, so stop its workers"
     site.deploy("v3")
     assert [each.version for each in site.rollouts] == ["v3"]
 

@@ -9,6 +9,7 @@ from tests.sdk.connected_processes import Server, connected
 from tests.support.checkout import buy, send_orders, write_checkout
 from tests.support.cluster import Cluster
 from tests.support.command_line import run_perdure
+from tests.support.polling import wait_for
 from tests.system.ui.conftest import PICTURES, Visitor
 
 pytestmark = pytest.mark.long
@@ -59,6 +60,7 @@ def node(tmp_path):
     program = str(write_checkout(tmp_path, 1))
     with closing(Server(tmp_path / "data", program, "--processes", "1", command="up")) as node:
         node.start()
+        wait_for(lambda: node.admin("GET", "perdure/workers")["workers"])
         assert buy(node) == {1}
         yield node
 
