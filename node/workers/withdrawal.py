@@ -60,6 +60,8 @@ def find_services(registry: Registry, version: Deployment) -> dict[str, str]:
     chosen = {name: each.id for each in with_siblings(registry, version) for name in each.services}
     program = {each.id for each in versions_beside(registry, version)}
     known = {name: id for name, id in chosen.items() if name in registry.latest}
+    if not is_program(version):
+        return known  # Its successor may have replaced only some of its services.
     return {name: id for name, id in known.items() if registry.latest[name] in program} or known
 
 

@@ -32,8 +32,9 @@ export function Rollback({ of: { program, services, previous, previous_version }
     <//>`;
   }
   return html`<${Dialog} title="Roll back to the last good version?" onClose=${onClose}>
-    <p>New calls to ${someOf(services)} will go to ${target} again.${" "}
-      ${program ? "Unfinished invocations will move too, if their journals fit its code." : "Invocations that started on the new deployment will stay on it."}</p>
+    ${program
+      ? html`<p>New calls to ${someOf(services)} will go to ${target} again. Unfinished invocations will move too, if their journals fit its code.</p>`
+      : html`<p>New calls to all services of ${target} will go there again. Invocations that started on the new deployment will stay on it.</p>`}
     ${isWaiting && html`<p class="muted" role="status">Waiting for the old version to serve…</p>`}
     ${error && html`<p class="message bad" role="alert">${withCode(error)}</p>`}
     <div class="dialog-buttons">
