@@ -52,5 +52,5 @@ function Rollout({ of: { program, version, services, previous, now, before, fail
   </section>`;
 }
 
-/** @param {{ troubled: number, calls: number } | null} tally */
-const rate = (tally) => (tally?.calls ? `${percent(tally.troubled, tally.calls)} of ${counted(tally.calls, "call")} failed or kept retrying` : "no calls");
+/** Calls that keep retrying count as failed. @param {{ troubled: number, calls: number } | null} tally */
+const rate = (tally) => (tally?.calls ? `${percent(tally.troubled, tally.calls)} of ${counted(tally.calls, "call")} failed` : "no calls");
