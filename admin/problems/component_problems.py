@@ -230,6 +230,10 @@ def _withdrawn_versions(node: NodeComponents, _: RuntimeStatistics) -> Failing:
         return {}
     places = (
         ({each.on_disk for each in node.standby_offers()}, "a restart would load it from disk"),
+        (
+            {each.deployment for each in node.processes() if not each.is_reserve},
+            "its workers haven't finished their steps. If those hang, kill the workers",
+        ),
         ({e.id for e in withdrawn if host_of(e) in presence.connected}, "it has workers"),
         (
             {*find_serving(registry, presence).values()},

@@ -7,6 +7,9 @@ from perdure.admin.problems.problem_text import compose, link, linked_problem, l
 from perdure.admin.problems.problem_types import Problem, ProblemAction, Severity, Spans
 from perdure.admin.rollouts.findings import FailingHandler, Rollout
 
+# After this many successes, something other than the deploy is a likely cause too.
+_WELL = 20
+
 
 def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
     """Yields a warning for each version that has failing handlers."""
@@ -24,10 +27,16 @@ def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
         handlers = list_spans(map(_describe, rollout.failing))
         advice = compose("deploy a fix")
         if is_replaced:
-            advice = compose("another version has replaced it, so stop its workers")
+            advice = compose("once the version that replaces it has workers, stop this one's")
         elif rollout.previous_version is not None:
             target = shlex.quote(rollout.previous_version)
             advice = compose("deploy a fix, or run `perdure rollback {}`", target)
+        if (
+            not is_replaced
+            and (calls := min(map(_count_early_successes, rollout.failing))) >= _WELL
+        ):
+            hint = f"it first served {calls} calls well, so check for an outage. Otherwise, "
+            advice = compose("{}", hint) + advice
         what = compose("the new {} is failing: {}", subject, handlers)
         action = ProblemAction("roll_back", "deployment", rollout.deployment)
         yield linked_problem(Severity.WARNING, what, advice, actions=[action])
@@ -42,3 +51,7 @@ def _describe(failing: FailingHandler) -> Spans:
         f"{now.troubled} of {now.calls}",
         former,
     )
+
+
+def _count_early_successes(failing: FailingHandler) -> int:
+    return failing.at_first.calls - failing.at_first.troubled

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
+from itertools import takewhile
 
 import msgspec
 
@@ -107,6 +108,12 @@ class Ledger(msgspec.Struct):
         good = next((each for each in earlier if each.has_served_well), None)
         former = good or next((each for each in earlier if not each.is_guilty), None)
         previous = versions[former.key] if former is not None else None
+        # One that came and went between two rounds has no record, so only its age places it.
+        newer = {*takewhile(lambda key: good is None or key != good.key, reversed([*versions]))}
+        since = [
+            *takewhile(lambda each: each is not good, earlier),
+            *(each for each in earlier if each.key in newer and not each.handlers),
+        ]
         return Rollout(
             program=version.program,
             services=sorted(version.services),
@@ -114,10 +121,11 @@ class Ledger(msgspec.Struct):
             version=version.name,
             previous=previous.id if previous is not None else None,
             previous_version=previous.name if previous is not None else None,
+            untried=[*dict.fromkeys(versions[e.key].id for e in since if not e.is_guilty)],
             now=record.total,
             before=former.total if former is not None else None,
             failing=[
-                FailingHandler(name, each.recent, _baseline(earlier, name))
+                FailingHandler(name, each.recent, _baseline(earlier, name), each.usual)
                 for name, each in sorted(record.handlers.items())
                 if is_serving and each.is_guilty
             ],

@@ -1,6 +1,8 @@
 """Watches a deploy, and rolls it back if the server finds that the new version is failing."""
 
+from collections import deque
 from collections.abc import Collection
+from datetime import datetime
 from typing import Literal, cast
 
 import click
@@ -9,6 +11,7 @@ import msgspec
 from perdure.cli.admin_client import AdminClient, Document, rows_of
 from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED
+from perdure.cli.options import duration
 from perdure.cli.output import print_error, print_message
 from perdure.cli.running.rollback import ROLLBACK, request_rollback, show_rollback
 from perdure.core.clock import SystemClock, sleep
@@ -18,6 +21,12 @@ from perdure.core.errors import NodeUnreachable, PerdureError, RollbackFailed
 _POLL_S = 1.0
 _SERVER_ERROR, _NOT_IMPLEMENTED = 500, 501
 _CLOCK = SystemClock()
+# It takes about ten seconds until a call that keeps retrying counts.
+WATCH_MS_MIN = 15_000
+# A version is down if it has had no responsive worker in this many of the latest polls.
+_DOWN_POLLS, _RECENT_POLLS = 6, 9
+# With this many running steps and no finished call, a version may be hanging.
+_STUCK_STEPS_MIN = 5
 
 
 class Watched(msgspec.Struct, omit_defaults=True):
@@ -31,6 +40,15 @@ class Watched(msgspec.Struct, omit_defaults=True):
     @property
     def exit_code(self) -> int:
         return 0 if self.outcome in ("passed", "superseded") else FAILED
+
+
+def watch_period(context: click.Context, parameter: click.Parameter, value: str | None) -> int:
+    """A click callback that parses the duration of a watch, or returns 0 if there is none."""
+    if (period_ms := duration(context, parameter, value)) is not None and period_ms < WATCH_MS_MIN:
+        raise click.BadParameter(
+            f"use at least {format_duration(WATCH_MS_MIN)}, or retrying calls go unnoticed"
+        )
+    return period_ms or 0
 
 
 def check_can_roll_back(client: AdminClient) -> None:
@@ -57,12 +75,26 @@ class DeployWatch:
         self._program = program
         self._deployments = deployments
         self._has_polled = False
+        self._workers = list[Document]()  # of the watched version, as of the last poll
+        self._was_down = deque[bool](maxlen=_RECENT_POLLS)
         self._withdrawn = set[str]()  # as of the last poll
 
     def run(self, duration_ms: int) -> Watched:
         """Watches until the time is up or a version fails. The server may restart meanwhile."""
         print_message(f"Watching for {format_duration(duration_ms)}.")
-        deadline = _CLOCK.monotonic() + duration_ms / 1000
+        try:
+            result = self._follow(_CLOCK.monotonic() + duration_ms / 1000)
+        except KeyboardInterrupt:
+            print_message("The new version keeps serving, and nothing will roll it back.")
+            raise
+        if result.outcome == "passed" and (steps := self._count_stuck_steps(result, duration_ms)):
+            error = (
+                f"no call has finished, and {steps} steps are still running. They may be hanging"
+            )
+            return Watched("unknown", result.rollout, error=error)
+        return result
+
+    def _follow(self, deadline: float) -> Watched:
         while True:
             try:
                 result = self._poll()
@@ -74,6 +106,19 @@ class DeployWatch:
             if left_s <= 0 or result.outcome not in ("passed", "unknown"):
                 return result
             sleep(min(left_s, _POLL_S))
+
+    def _count_stuck_steps(self, result: Watched, duration_ms: int) -> int:
+        """Counts the running steps if no call has finished, and one step has lasted half the watch.
+
+        They can't be told from steps that are meant to be slow, so they cause no rollback.
+        """
+        if result.rollout is None or cast(Document, result.rollout["now"])["calls"]:
+            return 0
+        steps = sum(cast(int, each.get("running_steps", 0)) for each in self._workers)
+        oldest = (cast(Document, e["oldest_step"]) for e in self._workers if "oldest_step" in e)
+        starts_s = (datetime.fromisoformat(str(each["since"])).timestamp() for each in oldest)
+        is_slow = any(_CLOCK.now_ms() - 1000 * each > duration_ms / 2 for each in starts_s)
+        return steps if is_slow and steps >= _STUCK_STEPS_MIN else 0
 
     def _poll(self) -> Watched:
         serving = self._client.get(ROLLBACK)
@@ -87,12 +132,17 @@ class DeployWatch:
         current = self._find_current(versions, rows_of(serving, "nodes"))
         own = [e for e in rollouts if not e["program"] or (e["program"], e["version"]) in current]
         if failing := next((each for each in own if each["failing"]), None):
-            return self._roll_back(failing)
+            print_error(_describe_failures(failing), None)
+            return self._roll_back(str(failing["program"] or failing["deployment"]), failing)
+        is_replaced = not current and _is_replaced(versions, rows_of(serving, "nodes"))
+        if versions and not is_replaced and self._is_down(versions, current):
+            print_error("the new version's workers are frozen, or keep crashing", None)
+            return self._roll_back(str(versions[0]["program"]), next(iter(own), None))
         if not (document["is_complete"] and serving["is_complete"]):
             return Watched("unknown", error="some nodes didn't respond")
         if own or current:
             return Watched("passed", next(iter(own), None))
-        if self._deployments and _is_replaced(versions, rows_of(serving, "nodes")):
+        if self._deployments and is_replaced:
             return Watched("superseded")
         return Watched("unknown", error="the program has no workers")
 
@@ -123,12 +173,21 @@ class DeployWatch:
             ]
         return {(each["program"], each["version"]) for each in present}
 
-    def _roll_back(self, rollout: Document) -> Watched:
-        print_error(_describe_failures(rollout), None)
-        if rollout["previous"] is None:
-            return Watched("rollback_failed", rollout, error="there is no version to return to")
+    def _is_down(self, versions: list[Document], current: set[object]) -> bool:
+        """Returns whether the workers have mostly been unable to run calls, which fails none.
+
+        Having no workers counts only after a reload. Other deploys may stop the old ones first.
+        """
+        ids = {e["deployment"] for e in versions if (e["program"], e["version"]) in current}
+        workers = rows_of(self._client.get("/perdure/workers"), "workers")
+        self._workers = [each for each in workers if each["deployment"] in ids]
+        is_up = any(each["is_responsive"] for each in self._workers)
+        self._was_down.append(not is_up and bool(self._workers or self._deployments))
+        return sum(self._was_down) >= _DOWN_POLLS
+
+    def _roll_back(self, program: str, rollout: Document | None) -> Watched:
         try:
-            result = request_rollback(self._client, "", str(rollout["previous"]))
+            result = request_rollback(self._client, program, "")
         except (AdminApiError, PerdureError) as error:
             return Watched("rollback_failed", rollout, error=error.message)
         return Watched("rolled_back", rollout, result)
@@ -143,7 +202,7 @@ def show_watched(watched: Watched) -> None:
                 f"The new version isn't failing: {now['troubled']} of {calls} calls failed or "
                 "kept retrying."
                 if calls
-                else "The new version has had no calls, so there was nothing to judge."
+                else "No call has finished on the new version, so there was nothing to judge."
             )
         case "superseded":
             print_message("Stopped watching, because another deploy has replaced this one.")

@@ -48,7 +48,10 @@ def show_rollback(result: Document) -> None:
     served = f"All calls go to {target if result['program'] else result['version']}."
     if withdrawn := ", ".join(cast(list[str], result["withdrawn"])):
         print_message(f"Withdrew {withdrawn}. {served}")
-        print_message("Calls that have failed stay failed: see `perdure invocations retry`.")
+        print_message(
+            "Running steps finish on the withdrawn code. Calls that have failed stay failed: see "
+            "`perdure invocations retry`."
+        )
     else:
         print_message(served)
     for caution in cast(list[str], result["cautions"]):

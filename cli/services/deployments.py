@@ -12,12 +12,11 @@ from perdure.cli.options import (
     admin_options,
     confirm,
     confirm_option,
-    duration,
     identifier,
     pairs,
 )
 from perdure.cli.output import emit_facts, emit_rows, print_message
-from perdure.cli.running.deploy_watch import DeployWatch, show_watched
+from perdure.cli.running.deploy_watch import DeployWatch, show_watched, watch_period
 from perdure.cli.running.rollback import program_option
 from perdure.core.http_urls import complete_http_url
 from perdure.core.secret import redact_refused
@@ -181,7 +180,7 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
 
 
 @deployments.command()
-@click.argument("duration_ms", metavar="DURATION", callback=duration)
+@click.argument("duration_ms", metavar="DURATION", callback=watch_period)
 @program_option
 @admin_options
 def watch(context: CliContext, duration_ms: int, program: str | None) -> None:

@@ -3,7 +3,7 @@
 import json
 import os
 import signal
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, chdir, contextmanager
 
 import pytest
@@ -14,7 +14,7 @@ from tests.support.polling import wait_for
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, os
+import asyncio, os, time
 from pathlib import Path
 from perdure import Service, step
 
@@ -22,6 +22,12 @@ shop = Service("Shop")
 
 @step
 async def charge(order: str) -> None:
+    if FAULT == "exits":
+        os._exit(3)
+    if FAULT == "freezes":
+        time.sleep(600)
+    if FAULT == "hangs":
+        await asyncio.Event().wait()
     if FAULT:
         raise KeyError("currency")
     with (FOLDER / "ledger").open("a") as ledger:
@@ -66,7 +72,7 @@ class Shop:
             (self.folder / "next").symlink_to(f"release-{version}")
             (self.folder / "next").replace(self.folder / "current")
         header = f"import pathlib; FOLDER = pathlib.Path({str(self.folder)!r})\n"
-        self.file.write_text(f"{header}VERSION, FAULT = {version}, {is_bad}\n{PROGRAM}")
+        self.file.write_text(f"{header}VERSION, FAULT = {version}, {is_bad!r}\n{PROGRAM}")
         os.utime(self.file, (10**9 + version,) * 2)  # so that no old bytecode is reused
 
     @contextmanager
@@ -151,26 +157,54 @@ def test_rollback_without_the_old_code_is_refused(tmp_path):
         assert "rolled back" not in shop.status()
 
 
-def test_watch_rolls_back_a_failing_version(tmp_path):
-    with Shop(tmp_path).serve() as shop:
-        orders = []
+def watch_bad_deploy(shop, fault, period="5m"):
+    """Returns the command's output, and the orders that the bad version received."""
+    with ThreadPoolExecutor(1) as pool:
+        watching = pool.submit(shop.deploy, 2, "--check", "--watch", period, is_bad=fault, code=1)
+        wait_for(shop.version, (2).__eq__)
+        orders = shop.send_orders()
+        return watching.result().stderr, orders
 
-        def order_from_new_version():
-            wait_for(shop.version, (2).__eq__)
-            orders.extend(shop.send_orders())
 
-        (customers := threading.Thread(target=order_from_new_version)).start()
-        output = shop.deploy(2, "--check", "--watch", "5m", is_bad=True, code=1).stderr
-        customers.join()
-        assert "is failing: Shop/buy in" in output
+@pytest.mark.parametrize(
+    ("fault", "message"),
+    [
+        ("raises", "is failing: Shop/buy in"),
+        pytest.param("freezes", "frozen, or keep crashing", marks=pytest.mark.long),
+    ],
+)
+def test_watch_rolls_back_a_failing_version(tmp_path, fault, message):
+    with Shop(tmp_path).serve("up", "--grace", "0") as shop:
+        output, orders = watch_bad_deploy(shop, fault)
+        assert message in output
         assert "All calls go to version" in output
-        shop.wait_for_charges(orders, 1)
+        assert shop.version() == 1
+        if fault == "raises":
+            shop.wait_for_charges(orders, 1)
+
+
+@pytest.mark.long
+def test_watch_rolls_back_a_version_that_crashes_its_workers(tmp_path):
+    with Shop(tmp_path).serve() as shop:
+        assert "All calls go to version" in watch_bad_deploy(shop, "exits")[0]
+        assert shop.version() == 1
+
+
+@pytest.mark.long
+def test_watch_does_not_pass_a_version_that_finishes_no_call(tmp_path):
+    with Shop(tmp_path).serve("up", "--grace", "0") as shop, ThreadPoolExecutor(1) as pool:
+        watching = pool.submit(shop.deploy, 2, "--watch", "15s", is_bad="hangs", code=1)
+        wait_for(lambda: shop.node.admin("GET", "perdure/rollback")["nodes"][0]["kept"], bool)
+        shop.send_orders()
+        assert "may be hanging" in watching.result().stderr
+        shop.cli("rollback")
+        wait_for(shop.status, lambda text: "haven't finished their steps" in text)
 
 
 @pytest.mark.long
 def test_watch_leaves_a_good_version_alone(tmp_path):
     with Shop(tmp_path).serve() as shop:
-        result = json.loads(shop.deploy(2, "--watch", "2s", "--json").stdout)
+        result = json.loads(shop.deploy(2, "--watch", "15s", "--json").stdout)
         assert (result["watch"]["outcome"], len(result["standing_by"])) == ("passed", 1)
         assert shop.version() == 2
 
@@ -184,6 +218,16 @@ def test_second_bad_reload_keeps_the_good_standby(tmp_path):
         shop.deploy(3, "--keep", "5m", is_bad=True)
         shop.cli("rollback")
         shop.wait_for_charges(orders, 1)
+
+
+@pytest.mark.long
+def test_version_without_calls_stands_in_for_a_good_one_that_is_gone(tmp_path):
+    with Shop(tmp_path).serve() as shop:
+        shop.deploy(2)
+        shop.deploy(3, "--keep", "5m", is_bad=True)
+        orders = shop.send_orders()
+        shop.cli("rollback")
+        shop.wait_for_charges(orders, 2)
 
 
 @pytest.mark.long

@@ -64,8 +64,8 @@ async def roll_back_program(context: Context, request: Request) -> RolledBack:
     """
     wanted = request.json(RollbackRequest)
     check_available(context)
-    target_id = wanted.version or await _find_last_good(context, wanted.program)
     found = await survey(context)
+    target_id = wanted.version or await _find_last_good(context, wanted.program, found)
     before = context.registry.registry
     target = _find_named(before, wanted.version and wanted.program, target_id, found)
     ids = {each.id for each in with_siblings(before, target)}
@@ -90,11 +90,11 @@ async def roll_back_program(context: Context, request: Request) -> RolledBack:
         version=_name(target),
         deployment=target.id,
         withdrawn=sorted({*map(_name, left)}),
-        cautions=_list_cautions(left, ids, found),
+        cautions=_list_cautions(left, ids, found) + _list_addresses(before, after),
     )
 
 
-async def _find_last_good(context: Context, program: str) -> str:
+async def _find_last_good(context: Context, program: str, serving: ServingVersions) -> str:
     """Returns the default target's ID. Repeating a rollback doesn't go back any further."""
     found, registry = await find_rollouts(context), context.registry.registry
     rollouts = [
@@ -122,6 +122,11 @@ async def _find_last_good(context: Context, program: str) -> str:
             f"there is no earlier version of {rollout.program or current.address} to return to: "
             "deploy a fix, or the old code"
         )
+    # If the last good version is gone, a later one that has done no harm is the next best.
+    available = _list_available(serving)
+    for id in filter(registry.deployments.__contains__, [rollout.previous, *rollout.untried]):
+        if any(each.id in available for each in with_siblings(registry, registry.deployments[id])):
+            return id
     return rollout.previous
 
 
@@ -207,6 +212,16 @@ def _list_cautions(left: list[Deployment], ids: set[str], found: ServingVersions
             "Stop them, or deploy the old code there."
         )
     return cautions
+
+
+def _list_addresses(before: Registry, after: Registry) -> list[str]:
+    left = {id for name, id in before.latest.items() if after.latest.get(name) != id}
+    return [
+        f"Unfinished invocations stay at {each.address}. To move those that keep failing, pause "
+        "them, and run `perdure invocations resume` with `--deployment latest`."
+        for each in (before.deployments[id] for id in sorted(left))
+        if not is_program(each)
+    ]
 
 
 def _name(version: Deployment) -> str:

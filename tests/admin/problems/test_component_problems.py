@@ -12,6 +12,7 @@ from tests.admin.api.running_node import RunningNode, request
 from tests.cli.terminal import Terminal
 from tests.node.sources.memory_outbox import MemoryOutbox
 from tests.node.sources.memory_source import MemoryBroker, Topic
+from tests.node.workers.registry_harness import FIRST, Server
 from tests.support.polling import wait_for
 from tests.support.ports import free_port
 from tests.support.worker_origin import ORIGIN
@@ -25,6 +26,7 @@ from perdure.core.limits import LONG_JOURNAL_ENTRIES
 from perdure.core.processes.worker_group import WorkerGroup
 from perdure.core.processes.worker_process import WorkerFailed
 from perdure.node.config.model import Config
+from perdure.node.registry.versions import host_of
 from perdure.node.sources.postgres_policies import Policy
 from perdure.node.workers.connections import WorkerInfo
 from perdure.proto.worker_slots import WorkerStatus
@@ -47,7 +49,7 @@ _WITHOUT = {
 }
 _FOLDERS = {
     "workers": (
-        *("workers", "crash loops", "reloads"),
+        *("workers", "crash loops", "reloads", "withdrawn versions"),
         *("abandoned steps", "blocked slots", "worker clocks"),
     ),
     "invoker": ("long journals", "slow queues"),
@@ -252,6 +254,15 @@ def break_reloads(node: RunningNode, port: int) -> str:
     return "failed: the worker exited"
 
 
+def break_withdrawn_versions(node: RunningNode, port: int) -> str:
+    """Stands in for a worker. tests/server/test_rollbacks.py has real ones."""
+    version = replace(Server().connect(FIRST, "v2", "Withdrawn"), is_withdrawn=True)
+    store = node.node.components.registry
+    node._run(store.change(lambda e: replace(e, deployments=e.deployments | {version.id: version})))
+    store.presence.connected.add(host_of(version))
+    return "version v2 of main was rolled back, but is still deployed: it has workers"
+
+
 def report_status(node: RunningNode, status: WorkerStatus) -> None:
     """Stands in for a worker. tests/sdk/serving/test_worker_problems.py has real ones."""
     process = WorkerInfo(id="s", machine="media-2", pid=42, deployment="dp", caller="", since_ms=1)
@@ -387,6 +398,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "workers": break_workers,
     "crash loops": break_crash_loops,
     "reloads": break_reloads,
+    "withdrawn versions": break_withdrawn_versions,
     "abandoned steps": break_abandoned_steps,
     "blocked slots": break_blocked_slots,
     "worker clocks": break_worker_clocks,

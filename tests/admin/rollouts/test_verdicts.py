@@ -146,7 +146,7 @@ def test_failing_version_is_reported_for_as_long_as_any_node_runs_it(site):
     site.deploy("v3", nodes=[1, 2])
     assert [(e.version, len(e.failing)) for e in site.rollouts] == [("v3", 0), ("v2", 1)]
     (problem,) = failing_version_problems(site.rollouts)
-    assert problem.advice == "another version has replaced it, so stop its workers"
+    assert problem.advice == "once the version that replaces it has workers, stop this one's"
     site.deploy("v3")
     assert [each.version for each in site.rollouts] == ["v3"]
 
