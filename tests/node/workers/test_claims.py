@@ -27,19 +27,23 @@ def test_wait_for_claims_starts_once_workers_can_connect(monkeypatch: pytest.Mon
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("is_lost_while_asked", [False, True])
 @pytest.mark.parametrize("has_said_goodbye", [False, True])
 def test_new_leader_waits_for_a_worker_that_has_just_lost_its_connection(
-    has_said_goodbye: bool, monkeypatch: pytest.MonkeyPatch
+    has_said_goodbye: bool, is_lost_while_asked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
         workers, is_over = Workers(Mock(), Mock(), SystemClock(), 1), asyncio.Event()
         workers.processes = processes = Mock()
-        processes.all.return_value, processes.departed.return_value = [Mock()], ["lost"]
+        departed = [] if is_lost_while_asked else ["lost"]
+        processes.all.return_value, processes.departed.return_value = [Mock()], departed
         processes.find.return_value, processes.has_capacity.return_value = None, False
         processes.has_said_goodbye.return_value = has_said_goodbye
         processes.is_presumed_dead.return_value = False
         # the other worker answers immediately
-        monkeypatch.setattr(workers, "_request_claims", AsyncMock())
+        monkeypatch.setattr(
+            workers, "_request_claims", AsyncMock(side_effect=lambda *_: departed.append("lost"))
+        )
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)
         workers.on_listening()
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 600_000)

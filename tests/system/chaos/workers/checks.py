@@ -73,13 +73,15 @@ def _exception(history: History, first: Execution, second: Execution) -> str | N
     for fault in history.faults:
         if fault.start > second.start:
             continue
+        is_young = -_LAUNCH_SECONDS <= fault.start - first.start <= _OWNER_SECONDS
         if fault.name in _LEADER_FAILURES:
-            is_young = -_LAUNCH_SECONDS <= fault.start - first.start <= _OWNER_SECONDS
             if is_young and first.worker != second.worker:
                 return "failover in the first second"
             if is_killed and first.job != second.job and fault.start >= stop - _OWNER_SECONDS:
                 return "failover during a kill"
         elif fault.target == first.host and first.start < fault.end:
+            if fault.name == "cut-worker" and is_young and _has_handover(history, fault.start):
+                return "failover in the first second"
             if stop > fault.end + _RECONNECT_SECONDS:
                 continue  # once the worker is back, it has to stop the old execution
             is_shutdown = fault.name in _SHUTDOWNS and fault.start < stop and first.end <= fault.end
@@ -93,6 +95,11 @@ def _exception(history: History, first: Execution, second: Execution) -> str | N
             if fault.name == "freeze-worker" and frozen >= INACTIVITY_SECONDS + ABORT_SECONDS:
                 return "frozen"
     return None
+
+
+def _has_handover(history: History, at: float) -> bool:
+    restarts = (each for each in history.faults if each.name in ("restart-node", "upgrade"))
+    return any(each.start <= at + _OWNER_SECONDS and at <= each.end for each in restarts)
 
 
 def _abandoned_at(execution: Execution) -> float:

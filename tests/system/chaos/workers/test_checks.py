@@ -67,6 +67,14 @@ def test_exceptions_are_narrow(first: Execution, fault: Fault | None, reason: st
     assert len(verdict.violations) == (0 if reason else 1)
 
 
+@pytest.mark.parametrize(("restart_at", "is_allowed"), [(5, True), (0, False)])
+def test_handover_may_miss_a_new_step_of_a_worker_that_is_cut_off(restart_at, is_allowed) -> None:
+    faults = [Fault("restart-node", "node", restart_at, restart_at + 6)]
+    faults.append(Fault("cut-worker", "a", 10.1, 30))
+    history = History(executions=[_ran(10, 20), _ran(13, 20, worker="b/1/1")], faults=faults)
+    assert bool(check(history).violations) is not is_allowed
+
+
 @pytest.mark.parametrize(("failover", "is_allowed"), [(48.5, True), (40, False)])
 def test_failover_may_release_the_lock_of_a_killed_job(failover: float, is_allowed: bool) -> None:
     history = History(
