@@ -1,8 +1,9 @@
 // The entry point and router: renders the frame and lazily loads the page for the current URL.
 
 import { render, useEffect, useState } from "./vendor/libraries.js";
-import { drawWithData } from "./parts/api.js";
+import { drawWithData, lateError } from "./parts/api.js";
 import { Empty, Heading } from "./parts/basics.js";
+import { actOnce } from "./parts/clicks.js";
 import { Frame } from "./parts/frame.js";
 import { html } from "./parts/html.js";
 import { listen } from "./parts/keys.js";
@@ -90,6 +91,12 @@ function Failed({ error }) {
     <//>`;
 }
 
+function LateError() {
+  return lateError.value && html`<p class="message bad" role="alert">${lateError.value.message}
+    ${" "}<button type="button" class="link" onClick=${() => (lateError.value = null)}>Dismiss</button></p>`;
+}
+
+actOnce();
 listen();
 // Render the frame and the page together, in a single pass if their data arrives in time.
 const { parts } = place.value;
@@ -97,5 +104,5 @@ const load = loaderOf(parts);
 const first = load ? loaded(load, parts) : Promise.resolve(null);
 drawWithData(first, (shown, valueOf) => {
   session.value = valueOf("perdure/session");
-  render(html`<${Frame}><${Page} first=${shown} /><//>`, document.body);
+  render(html`<${Frame}><${LateError} /><${Page} first=${shown} /><//>`, document.body);
 });

@@ -13,13 +13,25 @@ const RETRY_MS = 2000;
 const WATCHED_POLL_MS = 10_000;
 // How long the first render waits for preloaded data.
 const EARLY_MS = 200;
+// A request may take any time, as long as the node answers a health check this often.
+const PROBE_MS = 5000;
+const PROBE_DEADLINE_MS = 10_000;
 const JSON_ONLY = { accept: "application/json" };
+const JSON_BODY = { ...JSON_ONLY, "content-type": "application/json" };
+const UNREACHABLE = "The node can't be reached. Check your connection, and try again.";
+const UNKNOWN = "The node didn't answer, so the outcome is unknown. Check whether this took effect before you try again.";
 
 /**
  * The time at which the node stopped responding, or null if it is reachable.
  * @type {import("../vendor/libraries.js").Signal<number | null>}
  */
 export const silentSince = signal(null);
+
+/**
+ * The error of a change that failed after its dialog or button had gone.
+ * @type {import("../vendor/libraries.js").Signal<Error | null>}
+ */
+export const lateError = signal(null);
 
 /** An error response from the admin API. */
 export class ApiError extends Error {
@@ -39,14 +51,41 @@ export class ApiError extends Error {
 export const path = (texts, ...values) =>
   String.raw({ raw: texts }, ...values.map((value) => encodeURIComponent(String(value))));
 
+/** Returns a signal that aborts if the node stops answering, until `end` is called. */
+function watchNode() {
+  const lost = new AbortController();
+  let isOver = false;
+  const probe = () => fetch(new URL("health", ROOT), { signal: AbortSignal.timeout(PROBE_DEADLINE_MS) }).catch(() => isOver || lost.abort());
+  const timer = setInterval(probe, PROBE_MS);
+  function end() {
+    isOver = true;
+    clearInterval(timer);
+  }
+  return { lost: lost.signal, end };
+}
+
 /**
- * Sends a request and returns the raw response.
- * @param {string} method @param {string} target @param {RequestInit} [options]
+ * Sends a request and returns the raw response. If a change gets no answer, the error says that its
+ * outcome is unknown.
+ * @param {string} method @param {string} target
+ * @param {RequestInit & { isRead?: boolean }} [options]  `isRead` marks a POST request that changes nothing.
  */
-export async function request(method, target, options) {
-  const response = await fetch(new URL(withKeptKey(target), ROOT), { method, ...options });
-  silentSince.value = null;
-  return response;
+export async function request(method, target, { isRead = method === "GET", signal: abort, ...options } = {}) {
+  const { lost, end } = watchNode();
+  try {
+    const response = await fetch(new URL(withKeptKey(target), ROOT), { method, ...options, signal: abort ? AbortSignal.any([abort, lost]) : lost });
+    if (!isRead) {
+      // A proxy that gives up may already have passed the request on.
+      if ([502, 504].includes(response.status) && !response.headers.get("content-type")?.includes("json")) throw new Error(response.statusText);
+      await response.clone().arrayBuffer();
+    }
+    silentSince.value = null;
+    return response;
+  } catch (cause) {
+    throw abort?.aborted ? cause : new Error(isRead ? UNREACHABLE : UNKNOWN, { cause });
+  } finally {
+    end();
+  }
 }
 
 /**
@@ -58,12 +97,16 @@ export async function request(method, target, options) {
  * @returns {Promise<any>}
  */
 export async function sendText(method, target, body, abort) {
-  const headers = { ...JSON_ONLY, ...(body !== undefined && { "content-type": "application/json" }) };
+  const headers = body === undefined ? JSON_ONLY : JSON_BODY;
   return decoded(await request(method, target, { headers, body, signal: abort })).then(({ value }) => value);
 }
 
 /** Sends a value as JSON. @param {string} method @param {string} target @param {unknown} [body] @param {AbortSignal} [abort] */
 export const send = (method, target, body, abort) => sendText(method, target, body === undefined ? undefined : JSON.stringify(body), abort);
+
+/** Posts a request that changes nothing, such as a dry run. @param {string} target @param {unknown} body @param {AbortSignal} [abort] */
+export const lookUp = async (target, body, abort) =>
+  (await decoded(await request("POST", target, { headers: JSON_BODY, body: JSON.stringify(body), signal: abort, isRead: true }))).value;
 
 /**
  * Reads a response as text and JSON. If the text equals `former`, it isn't parsed and `value` is
@@ -90,8 +133,7 @@ async function decoded(response, former) {
  * @param {string} target @param {unknown} body @param {AbortSignal} abort @param {(piece: string) => void} onPiece
  */
 export async function stream(target, body, abort, onPiece) {
-  const headers = { ...JSON_ONLY, "content-type": "application/json" };
-  const response = await request("POST", target, { headers, body: JSON.stringify(body), signal: abort });
+  const response = await request("POST", target, { headers: JSON_BODY, body: JSON.stringify(body), signal: abort, isRead: true });
   if (!response.ok || !response.body) await decoded(response);
   const decoder = new TextDecoder();
   const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();

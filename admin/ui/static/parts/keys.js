@@ -45,7 +45,7 @@ const ACTIONS = {
   "]": () => move(FAILURES, true),
   "[": () => move(FAILURES, false),
   x: () => /** @type {HTMLElement | null} */ (document.activeElement?.closest("tr")?.querySelector(".choose input"))?.click(),
-  ".": () => /** @type {HTMLElement | null} */ (document.querySelector("main .actions button, main .page-head button"))?.focus(),
+  ".": () => /** @type {HTMLElement | null} */ (document.querySelector("main .actions button:enabled, main .page-head button"))?.focus(),
   Escape: back,
   l: () => choose({ live: !settings.value.live }),
   g: () => {},
@@ -57,7 +57,7 @@ const ACTIONS = {
 export function listen() {
   document.addEventListener("keydown", (event) => {
     const target = /** @type {HTMLElement} */ (event.target);
-    const isTyping = target.matches("input, textarea, select, [contenteditable]") || target.closest("dialog");
+    const isTyping = target.matches("input, textarea, select, [contenteditable]") || document.querySelector("dialog[open]");
     if (!settings.value.keys || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
     // Use event timestamps, because a busy page may handle the keystrokes late.
     const page = event.timeStamp - gAt < PAIR_MS && PAGES.find(({ key }) => key === event.key);
