@@ -15,7 +15,7 @@ from msgspec import UNSET
 from perdure.admin.api.http.json_types import Count, Given, Time
 from perdure.core.errors import PerdureError, TooManyRequests
 from perdure.core.left_out import UNFINISHED
-from perdure.core.limits import JOBS_RUNNING_MAX
+from perdure.core.limits import JOBS_RUNNING_MAX, LOOKUP_INVOCATIONS_MAX
 from perdure.core.structured_logging import logger
 
 log = logger("admin")
@@ -99,6 +99,8 @@ class JobStatus(msgspec.Struct, kw_only=True):
     - `skipped` counts the invocations that the job left alone, and `skips` says why.
     - `failed_ids` lists up to 1,000 invocations for which the operation was rejected. You can pass
       them to another job.
+    - `done_ids` lists the first 200 invocations that the job changed, so that you can look up their
+      outcomes. If an invocation was rerun under a new ID, that ID is listed instead.
     - `error` is set if the job ended early, and explains why.
     - `started_by` is the name of the caller that started the job.
     - `callees` counts the failed calls that were continued along with their callers.
@@ -122,6 +124,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
     skips: list[JobNote] = []
     warnings: list[JobNote] = []
     callees: Count = 0
+    done_ids: list[str] = []
 
 
 class Matches(NamedTuple):
@@ -134,16 +137,18 @@ class Matches(NamedTuple):
 class Note(NamedTuple):
     """Reports that an invocation was left unchanged, or warns about it. See ``JobNote``.
 
-    A ``callee`` isn't part of the batch, but was changed along with an invocation that is.
+    A ``callee`` isn't part of the batch, but was changed along with an invocation that is. A
+    ``rerun`` says that the invocation runs again as ``new_id``.
     """
 
     id: str
-    kind: Literal["failed", "skipped", "warning", "callee"]
+    kind: Literal["failed", "skipped", "warning", "callee", "rerun"]
     reason: str = ""
     code: str = ""
     needs_review: bool = False
     include: str | None = None
     caller_ids: tuple[str, ...] = ()
+    new_id: str = ""
 
 
 ReadPage = Callable[[str | None], Awaitable[Matches]]
@@ -151,9 +156,13 @@ Apply = Callable[[Sequence[str]], Awaitable[Sequence[Note]]]
 """Applies a job's operation to a batch of invocation IDs."""
 
 
-def record_batch(status: JobStatus, size: int, notes: Sequence[Note]) -> None:
-    """Adds the outcome of a batch of ``size`` invocations to a job's status."""
-    status.done += size - sum(note.kind in ("failed", "skipped") for note in notes)
+def record_batch(status: JobStatus, ids: Sequence[str], notes: Sequence[Note]) -> None:
+    """Adds the outcome of a batch of invocations to a job's status."""
+    unchanged = [note.id for note in notes if note.kind in ("failed", "skipped")]
+    new_ids = {note.id: note.new_id for note in notes if note.kind == "rerun"}
+    status.done += len(ids) - len(unchanged)
+    status.done_ids += (new_ids.get(id, id) for id in ids if id not in unchanged)
+    del status.done_ids[LOOKUP_INVOCATIONS_MAX:]
     for note in notes:
         if note.kind == "failed":
             _add_failure(status, note.id, note.reason)
@@ -162,7 +171,7 @@ def record_batch(status: JobStatus, size: int, notes: Sequence[Note]) -> None:
             _add_note(status.skips, note)
         elif note.kind == "callee":
             status.callees += 1
-        else:
+        elif note.kind == "warning":
             _add_note(status.warnings, note)
 
 
@@ -255,7 +264,7 @@ class Job:
                 return
             due_at = loop.time() + step / JOB_INVOCATIONS_PER_SECOND
             chosen = ids[start : start + step]
-            record_batch(self.status, len(chosen), await self._apply(chosen))
+            record_batch(self.status, chosen, await self._apply(chosen))
             self._on_progress()
             await asyncio.sleep(max(due_at - loop.time(), 0))
 

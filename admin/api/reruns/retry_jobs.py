@@ -90,6 +90,8 @@ class RetryJob:
                 for risk in each.list_warnings()
             )
             notes += (Note(callee, "callee") for callee in each.callee_ids)
+            if each.run_id:
+                notes.append(Note(id, "rerun", new_id=each.run_id))
         return notes
 
     async def _read_pages(self) -> AsyncIterator[list[str]]:

@@ -51,6 +51,17 @@ def test_job_resumes_all_paused(server: RunningNode) -> None:
     assert wait_end(server, killed["id"])["done"] == len(ids)
 
 
+def test_job_lists_the_runs_that_it_started(server: RunningNode) -> None:
+    id = server.send("/Keyed/listed/hold/send")
+    server.wait_status(id, "running")
+    assert wait_end(server, create(server, "kill", ids=[id])["id"])["done_ids"] == [id]
+    server.wait_status(id, "completed")
+    assert wait_end(server, create(server, "pause", ids=[id])["id"])["done_ids"] == []
+    (rerun,) = wait_end(server, create(server, "restart-as-new", ids=[id])["id"])["done_ids"]
+    assert rerun == server.describe(id)["rerun_as"]
+    wait_end(server, create(server, "kill", ids=[rerun])["id"])
+
+
 def test_job_reports_what_it_left_out(server: RunningNode) -> None:
     ids = [server.send("/Keyed/left-out/hold/send?delay=1h") for _ in range(3)]
     selected = {"service": "Keyed", "key": "left-out"}

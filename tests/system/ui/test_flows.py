@@ -74,7 +74,7 @@ def test_many_invocations_are_resumed_by_one_job(visitor: Visitor, running: Runn
     typed = re.sub(r"\D", "", label.inner_text())
     label.get_by_role("textbox").fill(typed)
     dialog.get_by_role("button", name=f"Resume {typed}").click()
-    page.get_by_role("heading", level=1).filter(has_text="invocations done").wait_for()
+    page.get_by_role("table", name="Outcomes").wait_for()
 
 
 def test_bulk_retry_explains_its_skips(visitor: Visitor) -> None:

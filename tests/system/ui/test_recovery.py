@@ -55,7 +55,7 @@ def test_most_prominent_button_charges_nobody_twice(
     page.get_by_text("50 will continue.").wait_for()
     page.screenshot(path=PICTURES / "recovery-preview.png")
     page.locator("dialog button.main").click()
-    page.get_by_role("heading", name="Continue from failure: 50 invocations done").wait_for()
+    page.get_by_role("heading", name="Continue from failure: 50 succeeded").wait_for()
     page.screenshot(path=PICTURES / "recovery-job.png")
     wait_until_listed(running, "result=succeeded", 50)
     assert count_effects(tmp_path) == (50, 50)
@@ -167,6 +167,7 @@ def test_failed_invocation_offers_both_recoveries(
     (tmp_path / "repaired").touch()
     page = visitor.open(f"invocations/{id}")
     buttons = page.locator(".subject .actions > button")
+    buttons.first.wait_for()
     assert buttons.all_inner_texts() == ["Continue from failure", "Start over", "Purge"]
     buttons.get_by_text(action).click()
     page.get_by_role("dialog").locator(".dialog-buttons button").last.click()

@@ -1,11 +1,14 @@
 // The actions available for an invocation, with their labels, requests and confirmation prompts.
 
+import { someOf } from "./sizes.js";
+
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, heading?: string, button?: string, reason?: string, rerunAs?: string, warnings?: string[] }} Action  `root` is the request's path prefix.
+ *   question?: string, heading?: string, button?: string, reason?: string, rerunAs?: string, warnings?: string[], repeats?: string }} Action  `root` is the request's path prefix.
  *   `question`, `heading` and `button` make up the confirmation dialog, which also quotes the `reason` for an overridden refusal
- *   and links to `rerunAs`, the ID of an earlier rerun. `warnings` come from the rerun's preview. */
+ *   and links to `rerunAs`, the ID of an earlier rerun. `warnings` come from the rerun's preview, and `repeats` names its steps. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
+export const OLD_KEYS = "A step's provider may have forgotten its idempotency key, so the effect could happen twice. Continue only if you have checked with the provider.";
 const REPEATS = "Completed steps and calls run again with new idempotency keys, so a payment or an email can be repeated.";
 
 /** @type {Record<string, Action>} */
@@ -29,7 +32,10 @@ export const ACTIONS = {
     heading: "Start this invocation over?",
     question: `The invocation runs from the start on the latest version. ${REPEATS} At-most-once steps also run again.`,
   },
-  "restart-as-new": { verb: "restart-as-new", title: "Rerun", done: "Rerun started" },
+  "restart-as-new": {
+    ...{ verb: "restart-as-new", title: "Rerun", done: "Rerun started", button: "Rerun" },
+    question: `The invocation runs from the start on the latest version, even if it has succeeded. ${REPEATS}`,
+  },
   "restart-from": {
     ...{ verb: "restart-as-new", title: "Rerun from here", done: "Rerun started from this step", button: "Rerun from here" },
     heading: "Rerun from this step?",
@@ -75,6 +81,20 @@ export const JOB_ACTIONS = {
   },
 };
 
+/** Whether an action repeats or destroys work, and so must never look like the safe choice. @param {Action} action */
+export const isRisky = ({ verb, isDanger = false }) => isDanger || verb === "restart-as-new" || verb === "retry";
+
+/**
+ * Returns a sentence that names what a rerun repeats.
+ * @param {{ target: string, journal: any[], next_from?: number }} invocation  Has the journal from the point of the rerun.
+ */
+export function describeRepeats({ target, journal, next_from: nextFrom }) {
+  const effects = journal.filter(({ type }) => ["Run", "Call", "OneWayCall"].includes(type));
+  const names = [...new Set(effects.map((entry) => entry.name || entry.target).filter(Boolean))];
+  if (names.length === 0) return `This runs ${target} again.`;
+  return `This runs ${target} again, and repeats ${someOf(names)}${nextFrom === undefined ? "" : ", as well as all later steps"}.`;
+}
+
 /**
  * The safety checks that an operator can override, by verb.
  * @type {Record<string, (Partial<Action> & { option: string })[]>}
@@ -92,7 +112,7 @@ const OVERRIDES = {
   }, {
     ...{ option: "--accept-old-keys", query: { accept_old_keys: "true" }, title: "Accept old keys", done: "Resumed", button: "Repeat the step" },
     heading: "Repeat a step that may have taken effect?",
-    question: "Its provider may have forgotten the idempotency key, so the effect could happen twice. Continue only if you have checked with the provider.",
+    question: OLD_KEYS,
   }],
 };
 

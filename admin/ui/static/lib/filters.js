@@ -82,6 +82,10 @@ export function formatFilter(parameters) {
   return words.join(" ");
 }
 
+/** Formats all parameters, including those that have no keyword. @param {Record<string, string>} parameters */
+export const describeFilter = (parameters) =>
+  Object.entries(parameters).map(([name, value]) => formatFilter({ [name]: value }) || `${name}:${quote(value)}`).join(" ");
+
 /** @param {string} value */
 const quote = (value) => (/^[^\s"]+$/.test(value) ? value : `"${value.replace(/["\\]/g, "\\$&")}"`);
 

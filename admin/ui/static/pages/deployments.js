@@ -5,10 +5,10 @@ import { placeOf } from "../lib/services.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { path, send } from "../parts/api.js";
 import { Ago, Empty, Heading, Id, Missing } from "../parts/basics.js";
-import { Dialog } from "../parts/dialog.js";
 import { DeployWatch, useDeployments, useRollouts } from "../parts/deploy-watch.js";
 import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
 import { FirstService } from "../parts/first-service.js";
+import { FormDialog } from "../parts/forms.js";
 import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
 import { may } from "../parts/session.js";
@@ -85,23 +85,11 @@ function Processes({ of }) {
 
 /** @param {{ of: any[], onClose: () => void, onDone: () => void }} props */
 function Remove({ of, onClose, onDone }) {
-  const [error, setError] = useState("");
   async function remove() {
-    try {
-      for (const { id } of of) await send("DELETE", path`deployments/${id}`);
-      onClose();
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
-    }
-    onDone();
+    for (const { id } of of) await send("DELETE", path`deployments/${id}`);
   }
-  return html`<${Dialog} title=${`Remove ${counted(of.length, "deployment")}?`} onClose=${onClose}>
+  return html`<${FormDialog} title=${`Remove ${counted(of.length, "deployment")}?`} button="Remove" look="danger solid" onSubmit=${() => remove().finally(onDone)} onClose=${onClose}>
     <p>No invocations use these deployments, and newer ones serve their services. This can't be undone, but you can register them again.</p>
     <ul class="plain">${of.map((each) => html`<li>${placeOf(each)}</li>`)}</ul>
-    ${error && html`<p class="message bad" role="alert">${error}</p>`}
-    <div class="dialog-buttons">
-      <button type="button" onClick=${onClose}>Cancel</button>
-      <button type="button" class="danger solid" onClick=${remove}>Remove</button>
-    </div>
   <//>`;
 }

@@ -37,7 +37,8 @@ export default function Invocation({ parts }) {
   const why = useData(found && path`perdure/invocations/${id}/why`, { every: isOver ? 0 : POLL_MS, topics: isOver ? "" : topics, revision: found?.run_number });
   const times = useTimes(found);
   const isStuck = found?.status === "paused" || found?.status === "backing-off";
-  const latest = useData(isStuck && found.deployment ? path`services/${found.service}` : null, { every: 15_000 }).value?.deployment_id;
+  const service = useData(isStuck && found.deployment ? path`services/${found.service}` : null, { every: 15_000 });
+  const latest = service.value?.deployment_id;
   if (!found) return html`<${Heading} title="Invocation">Invocation<//><${Missing} data=${data} what="the invocation" />`;
   const reload = () => {
     data.reload();
@@ -47,13 +48,15 @@ export default function Invocation({ parts }) {
   const allowed = [...(why.value?.actions ?? actionsFor(found.status)), ...(isUnderway ? ["interrupt"] : [])];
   const names = hasFailed(found) ? withRecovery(allowed) : allowed;
   const isOnFormer = isStuck && latest && latest !== found.deployment;
+  // Buttons keep the places that they first get, so wait until all of them are known.
+  const isKnown = [why, ...(isStuck && found.deployment ? [service] : [])].every((each) => each.value || each.error);
   return html`
     <header class="subject">
       <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.has_incomplete_saga && html`<span class="tag bad">saga incomplete</span>`}${found.moved && html`<span class="tag">moved to new code</span>`}${
         found.is_archived && html`<span class="tag">archived</span>`}</p>
       <${Heading} title=${`${found.target} ${statusOf(found)}`}><${Verdict} of=${found} why=${why.value} /><//>
-      <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
-        failure=${isStuck ? found.last_failure?.message : ""} />
+      <${Actions} id=${id} names=${!isKnown ? [] : isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload}
+        failure=${isStuck && isKnown ? found.last_failure?.message : ""} />
     </header>
     <div class="invocation">
       <div class="cause">

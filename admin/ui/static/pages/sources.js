@@ -76,6 +76,7 @@ function Subscription({ of, canChange, onDone }) {
   const target = path`perdure/subscriptions/${of.id}`;
   const isTable = of.source.startsWith("postgres:"); // An outbox table has a single partition.
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
+  const isHeld = of.is_paused || (of.waiting.length > 0 && of.sink !== ALL_HANDLERS);
   return html`<tr>
     <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink === ALL_HANDLERS ? "All handlers" : of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}
       ${of.parked_part !== undefined && may("payloads") && html`<${OldestParked} key=${`${of.parked} ${of.parked_at}`} of=${of} />`}</td>
@@ -83,9 +84,8 @@ function Subscription({ of, canChange, onDone }) {
     <td class="wide message-cell">${reasons.map((/** @type {string} */ each) => html`<p>${each}</p>`)}</td>
     <td class="end">${canChange && html`<span class="inline">
       ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
-      ${of.is_paused || (of.waiting.length > 0 && of.sink !== ALL_HANDLERS)
-        ? html`<${Act} title="Resume" look="in-row" target=${`${target}/resume`} onDone=${onDone} />`
-        : html`<${Act} title="Pause" look="in-row" target=${`${target}/pause`} onDone=${onDone} />`}
+      <${Act} title="Pause" look="in-row" applies=${!isHeld} target=${`${target}/pause`} onDone=${onDone} />
+      <${Act} title="Resume" look="in-row" applies=${isHeld} target=${`${target}/resume`} onDone=${onDone} />
       <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position and parked records will be lost." />
     </span>`}</td>
   </tr>`;
@@ -128,7 +128,7 @@ function ClusterForm({ onClose, onDone }) {
 function DatabaseForm({ onClose, onDone }) {
   const [name, setName] = useState("");
   const [properties, setProperties] = useState("");
-  const save = async () => send("PUT", path`perdure/databases/${name}`, { properties: settings(properties) }).then(onDone);
+  const save = async () => send("PUT", path`perdure/databases/${name}?if_absent=true`, { properties: settings(properties) }).then(onDone);
   return html`<${FormDialog} title="New PostgreSQL database" button="Save" onSubmit=${save} onClose=${onClose}>
     <${Field} title="Name" value=${name} set=${setName} required autofocus />
     <${Field} title="Address" value=${properties} set=${setProperties} rows=${4} required placeholder=${"host=db\ndbname=shop\nuser=perdure\npassword=env:PGPASSWORD"} />

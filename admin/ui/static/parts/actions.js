@@ -1,122 +1,147 @@
 // Action buttons for an invocation, with the outcome displayed next to them.
 
 import { useRef, useState } from "../vendor/libraries.js";
-import { ACTIONS, overrideFor } from "../lib/actions.js";
+import { ACTIONS, describeRepeats, isRisky, overrideFor } from "../lib/actions.js";
 import { visible } from "../lib/json-text.js";
-import { get, patch, path } from "./api.js";
-import { Dialog } from "./dialog.js";
+import { outcomeOf, RUNS, wentWrong } from "../lib/outcomes.js";
+import { get, patch, path, useData } from "./api.js";
+import { Field, FormDialog, Unavailable, useAttempt } from "./forms.js";
 import { html, lazy } from "./html.js";
 import { address } from "./place.js";
 import { may, session } from "./session.js";
 
 const Bulk = lazy(() => import("./bulk.js"), "Bulk");
 const JOB_POLL_MS = 300;
+const RUN_POLL_MS = 2000;
+const NAMED_ENTRIES = 200;
 
 /** @typedef {import("../lib/actions.js").Action} Action */
-/** @typedef {{ text: string, tone: string, link?: string, code?: string, override?: Action | null }} Outcome  `code` is an error code. */
+/** @typedef {{ text: string, tone: string, link?: string, code?: string, override?: Action | null, run?: { id: string, verb: string } }} Outcome
+ *   `code` is an error code. `run` is the invocation that the action set running. */
 
 /** @param {{ id: string, names: string[], onDone: () => void, isSmall?: boolean, from?: number, failure?: string }} props
  *   `names` lists the actions to offer. `from` is the journal index to rerun from. `failure` is the error that the invocation is stuck on. */
 export function Actions({ id, names, onDone, isSmall = false, from, failure = "" }) {
-  const [asked, ask] = useState(/** @type {Action | null} */ (null));
-  const [busy, setBusy] = useState(/** @type {string | null} */ (null));
-  const [typed, setTyped] = useState("");
+  // A list can give its row to another invocation while the question is open.
+  const [asked, ask] = useState(/** @type {{ id: string, action: Action } | null} */ (null));
+  const [busy, setBusy] = useState("");
   const [outcome, setOutcome] = useState(/** @type {Outcome | null} */ (null));
-  // Disabling the button instead would take away the focus that the dialog restores.
-  const isChecking = useRef(false);
+  const { isBusy, attempt } = useAttempt(busy);
+  // Each button keeps its place, so a click that was aimed at it can't hit its successor.
+  const places = useRef(/** @type {Set<string>} */ (new Set())).current;
 
-  /** Performs an action, or opens its confirmation dialog. @param {Action} action */
-  async function choose(action) {
-    if (action.verb === "restart-as-new") {
-      if (isChecking.current) return;
-      isChecking.current = true;
-      try {
-        // The page may not have refreshed since the last rerun.
-        const [{ rerun_as: rerunAs }, warnings] = await Promise.all([get(path`perdure/invocations/${id}?last=1`), previewRerun(action)]);
-        const isDanger = action.isDanger || warnings.length > 0;
-        if (rerunAs || warnings.length > 0) return ask({ question: "All steps run again.", button: action.title, ...action, rerunAs, warnings, isDanger });
-      } catch (error) {
-        return showError(action, error);
-      } finally {
-        isChecking.current = false;
-      }
-    }
-    return action.question ? ask(action) : act(action);
-  }
-
-  /** @param {Action} action */
-  const queryOf = (action) => new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
-
-  /** Returns a rerun's warnings, or throws the error with which it would be refused. @param {Action} action @returns {Promise<string[]>} */
-  async function previewRerun(action) {
-    const { warnings } = await get(`${path`invocations/${id}/${action.verb}/preview`}?${queryOf(action)}`);
-    return warnings.map((/** @type {{ reason: string }} */ each) => each.reason);
-  }
-
-  /** @param {Action} action @param {unknown} error */
-  function showError(action, error) {
-    const { message, code } = /** @type {Error & { code?: string }} */ (error);
-    setOutcome({ text: message, tone: "bad", code, override: overrideFor({ ...action, rerunAs: undefined, warnings: undefined }, message) });
-  }
-
-  /** @param {Action} action */
-  async function act(action) {
-    ask(null);
+  /** Runs a change, and shows its error next to the buttons. @param {Action} action @param {() => Promise<unknown>} change */
+  const run = (action, change) => attempt(async () => {
     setBusy(action.title);
-    try {
-      const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${queryOf(action)}`);
-      const rerun = value?.new_invocation_id;
-      const link = rerun && rerun !== id ? address(["invocations", rerun]) : undefined;
-      setOutcome({ text: isDone ? action.done : `${action.title}: request accepted`, tone: "good", link });
-    } catch (error) {
-      showError(action, error);
-    }
-    setBusy(null);
-    onDone();
+    setOutcome(null);
+    await change().catch((error) => {
+      setOutcome(refusalOf(action, error));
+      throw error;
+    });
+  });
+
+  /** @param {string} target @param {Action} action */
+  function act(target, action) {
+    setOutcome(null);
+    return perform(target, action, from).then(setOutcome).finally(onDone);
   }
 
-  /** Waits for the job that continues this invocation, and links to the new run or to the job's explanation. @param {string} jobId */
-  async function follow(jobId) {
-    setBusy(ACTIONS.continue.title);
-    try {
-      let job;
-      while ((job = await get(path`perdure/jobs/${jobId}`)).state === "running") await new Promise((resolve) => setTimeout(resolve, JOB_POLL_MS));
-      if (job.done) {
-        const rerun = (await get(path`perdure/invocations/${id}?last=1`)).rerun_as;
-        setOutcome({ text: ACTIONS.continue.done, tone: "good", link: rerun && rerun !== id ? address(["invocations", rerun]) : undefined });
-      } else setOutcome({ text: "Not continued", tone: "bad", link: address(["jobs", jobId]) });
-    } catch (error) {
-      showError(ACTIONS.continue, error);
-    }
-    setBusy(null);
-    onDone();
+  /** @param {Action} action */
+  function choose(action) {
+    if (action.verb === "restart-as-new") run(action, async () => ask({ id, action: await previewRerun(id, action, from) }));
+    else if (!action.question) run(action, () => act(id, action));
+    else if (!isBusy) ask({ id, action });
   }
+
+  /** A refusal stays in the dialog, unless the page can offer to override it. @param {{ id: string, action: Action }} confirmed */
+  const confirm = ({ id, action }) => act(id, action).catch((error) => {
+    const refusal = refusalOf(action, error);
+    if (!refusal.override) throw error;
+    setOutcome(refusal);
+  });
 
   if (!may("invocations")) return null;
   const offered = [...names.map((name) => ACTIONS[name]), overrideFor(ACTIONS.resume, failure), outcome?.override].flatMap((each) => each ?? []);
-  // If the cluster's label is red, the user must type it to confirm an irreversible action.
-  const word = (asked === ACTIONS.kill || asked === ACTIONS.purge) && session.value?.colour === "red" ? session.value.label : "";
+  for (const { title } of offered) places.add(title);
   return html`<div class=${isSmall ? "actions small" : "actions"}>
-    ${offered.map((action) => {
-      const { title, isMain, isDanger } = action;
-      return html`<button type="button" key=${title} class=${isMain ? "main" : isDanger ? "danger" : ""} disabled=${busy !== null}
-        onClick=${() => choose(action)}>${busy === title ? `${title} …` : title}</button>`;
+    ${[...places].map((title) => {
+      const action = offered.find((each) => each.title === title);
+      return action ? html`<button type="button" key=${title} class=${action.isMain ? "main" : action.isDanger ? "danger" : ""} aria-disabled=${isBusy}
+        onClick=${() => choose(action)}>${title}</button>` : html`<${Unavailable} key=${title} title=${title} />`;
     })}
-    <span class=${`outcome ${outcome?.tone ?? ""}`} role="status">
-      ${outcome && (outcome.link ? html`<a href=${outcome.link}>${outcome.text}: open</a>` : outcome.text)}
-      ${outcome?.code && html` <a href=${address(["docs", "errors", outcome.code])}>Learn more</a>`}
-    </span>
-    ${asked === ACTIONS.continue && html`<${Bulk} ids=${[id]} verb="continue" isSingle=${true} onStart=${follow} onClose=${() => ask(null)} />`}
-    ${asked && asked !== ACTIONS.continue && html`<${Dialog} title=${asked.heading ?? `${asked.title} this invocation?`} onClose=${() => ask(null)}>
-      ${asked.reason && html`<pre tabindex="0">${asked.reason.split("\n").map(visible).join("\n")}</pre>`}
-      ${asked.rerunAs && html`<p class="message" role="alert">This invocation was already rerun as <a href=${address(["invocations", asked.rerunAs])}>${asked.rerunAs}</a>.</p>`}
-      ${asked.warnings?.map((reason) => html`<p class="message" role="alert">Warning: ${reason}</p>`)}
-      <p>${asked.question}</p>
-      ${word && html`<label class="field">Type ${word} to confirm<input type="text" autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value.trim())} /></label>`}
-      <div class="dialog-buttons">
-        <button type="button" onClick=${() => ask(null)}>Back</button>
-        <button type="button" class=${asked.isDanger ? "danger solid" : "main"} disabled=${word && typed !== word} onClick=${() => act(asked)}>${asked.button}</button>
-      </div>
-    <//>`}
+    <span role="status">${outcome && html`<${Result} of=${outcome} />`}</span>
+    ${asked?.action === ACTIONS.continue && html`<${Bulk} ids=${[asked.id]} verb="continue" isSingle=${true} onClose=${() => ask(null)}
+      onStart=${(/** @type {string} */ job) => run(ACTIONS.continue, () => follow(asked.id, job).then(setOutcome).finally(onDone))} />`}
+    ${asked && asked.action !== ACTIONS.continue && html`<${Question} of=${asked.action} onSubmit=${() => confirm(asked)} onClose=${() => ask(null)} />`}
   </div>`;
+}
+
+/** @param {Action} action @param {number} [from] */
+const queryOf = (action, from) => new URLSearchParams({ ...action.query, ...(from !== undefined && { from_entry: String(from) }) });
+
+/** @param {Action} action @param {Error & { code?: string }} error @returns {Outcome} */
+const refusalOf = (action, { message, code }) => ({ text: message, tone: "bad", code, override: overrideFor(action, message) });
+
+/** @param {string} id @param {Action} action @param {string} runId @returns {Outcome} */
+const successOf = (id, { verb, done }, runId) =>
+  ({ text: done, tone: "good", link: runId === id ? undefined : address(["invocations", runId]), run: RUNS.includes(verb) ? { id: runId, verb } : undefined });
+
+/**
+ * Adds what a rerun would repeat and risk to its action, or throws the error with which it would be refused.
+ * @param {string} id @param {Action} action @param {number} [from] @returns {Promise<Action>}
+ */
+async function previewRerun(id, action, from) {
+  // The page may not have refreshed since the last rerun.
+  const [invocation, { warnings }] = await Promise.all([
+    get(path`perdure/invocations/${id}?from=${from ?? 0}&limit=${NAMED_ENTRIES}`),
+    get(`${path`invocations/${id}/${action.verb}/preview`}?${queryOf(action, from)}`),
+  ]);
+  return { ...action, rerunAs: invocation.rerun_as, repeats: describeRepeats(invocation), warnings: warnings.map((/** @type {any} */ each) => each.reason) };
+}
+
+/** @param {string} id @param {Action} action @param {number} [from] @returns {Promise<Outcome>} */
+async function perform(id, action, from) {
+  const { value, isDone } = await patch(`${action.root ?? ""}${path`invocations/${id}/${action.verb}`}?${queryOf(action, from)}`);
+  const outcome = successOf(id, action, value?.new_invocation_id ?? id);
+  return isDone ? outcome : { ...outcome, text: `${action.title}: request accepted`, run: undefined };
+}
+
+/** Waits for the job that continues an invocation. @param {string} id @param {string} jobId @returns {Promise<Outcome>} */
+async function follow(id, jobId) {
+  for (;;) {
+    const job = await get(path`perdure/jobs/${jobId}`).catch(() => null);
+    if (job?.done) return successOf(id, ACTIONS.continue, job.done_ids?.[0] ?? id);
+    if (job?.state !== "running") return { text: job ? "Not continued" : "The outcome is unknown", tone: "bad", link: address(["jobs", jobId]) };
+    await new Promise((resolve) => setTimeout(resolve, JOB_POLL_MS));
+  }
+}
+
+/** An action's outcome. If the action set an invocation running, this follows it until it completes. @param {{ of: Outcome }} props */
+function Result({ of: { text, tone, link, code, run } }) {
+  const [every, setEvery] = useState(RUN_POLL_MS);
+  const found = useData(run ? path`perdure/invocations/${run.id}?last=1` : null, { every }).value;
+  if (found?.status === "completed" && every) setEvery(0);
+  const isBad = run && found && wentWrong(found);
+  const href = link ?? (isBad && !location.pathname.endsWith(run.id) && address(["invocations", run.id]));
+  const words = isBad ? `${text}, but ${outcomeOf(run.verb, found)}` : text;
+  return html`<span class=${`outcome ${isBad ? "bad" : tone}`}>
+    ${href ? html`<a href=${href}>${words}: open</a>` : words}
+    ${code && html` <a href=${address(["docs", "errors", code])}>Learn more</a>`}
+  </span>`;
+}
+
+/** @param {{ of: Action, onSubmit: () => Promise<unknown>, onClose: () => void }} props */
+function Question({ of, onSubmit, onClose }) {
+  const [typed, setTyped] = useState("");
+  // If the cluster's label is red, the user must type it to confirm an irreversible action.
+  const word = (of === ACTIONS.kill || of === ACTIONS.purge) && session.value?.colour === "red" ? session.value.label : "";
+  return html`<${FormDialog} title=${of.heading ?? `${of.title} this invocation?`} button=${of.button} look=${isRisky(of) ? "danger solid" : "main"} cancel="Back"
+    isReady=${!word || typed.trim() === word} onSubmit=${onSubmit} onClose=${onClose}>
+    ${of.reason && html`<pre tabindex="0">${of.reason.split("\n").map(visible).join("\n")}</pre>`}
+    ${of.rerunAs && html`<p class="message" role="alert">This invocation was already rerun as <a href=${address(["invocations", of.rerunAs])}>${of.rerunAs}</a>.</p>`}
+    ${of.warnings?.map((reason) => html`<p class="message" role="alert">Warning: ${reason}</p>`)}
+    ${of.repeats && html`<p><strong>${visible(of.repeats)}</strong></p>`}
+    <p>${of.question}</p>
+    ${word && html`<${Field} title=${`Type ${word} to confirm`} value=${typed} set=${setTyped} />`}
+  <//>`;
 }

@@ -1,7 +1,7 @@
 // The chain of callers that led to an invocation.
 
 import { useEffect, useState } from "../vendor/libraries.js";
-import { send } from "./api.js";
+import { lookUp } from "./api.js";
 import { html } from "./html.js";
 import { address } from "./place.js";
 
@@ -18,7 +18,7 @@ export function Callers({ of: { id, invoked_by: source, invoked_by_id: caller, i
       const seen = new Set([id]); // a workflow's rerun has its own id as its source
       for (let wanted = next; wanted && !seen.has(wanted) && further.length < CALLERS_MAX; ) {
         seen.add(wanted);
-        const { invocations: [each] } = await send("POST", "perdure/invocations/lookup", { ids: [wanted] }, abort.signal);
+        const { invocations: [each] } = await lookUp("perdure/invocations/lookup", { ids: [wanted] }, abort.signal);
         if (!each) break; // The caller is no longer retained.
         if (each.id !== next) further.push(each);
         wanted = each.invoked_by_id;

@@ -1,8 +1,8 @@
 // The dialog for registering a deployment, which previews the changes with a dry run first.
 
 import { useState } from "../vendor/libraries.js";
-import { get, send } from "./api.js";
-import { Dialog } from "./dialog.js";
+import { get, lookUp, send } from "./api.js";
+import { Field, FormDialog, KEEP_OPEN } from "./forms.js";
 import { html } from "./html.js";
 
 /** @typedef {{ name: string, isNew: boolean, handlers: string[], added: string[], missing: string[] }} Change */
@@ -27,47 +27,22 @@ function changes(before, after) {
 /** @param {{ onClose: () => void, onDone: () => void }} props */
 export function Register({ onClose, onDone }) {
   const [uri, setUri] = useState("http://localhost:9080");
-  const [trial, setTrial] = useState(/** @type {Change[] | null} */ (null));
-  const [error, setError] = useState("");
-  const [isBusy, setBusy] = useState(false);
+  const [previewed, setPreviewed] = useState(/** @type {{ uri: string, changes: Change[] } | null} */ (null));
+  const trial = previewed?.uri === uri ? previewed.changes : null;
 
-  /** @param {Event} event */
-  async function submit(event) {
-    event.preventDefault();
-    setBusy(true);
-    setError("");
-    try {
-      const found = await send("POST", "deployments", { uri, dry_run: !trial });
-      if (trial) {
-        onDone();
-        onClose();
-        return;
-      }
-      setTrial(changes((await get("services")).services, found.services));
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
-    }
-    setBusy(false);
+  async function submit() {
+    if (trial) return send("POST", "deployments", { uri }).then(onDone);
+    const found = await lookUp("deployments", { uri, dry_run: true });
+    setPreviewed({ uri, changes: changes((await get("services")).services, found.services) });
+    return KEEP_OPEN;
   }
 
-  return html`<${Dialog} title="Register a deployment" onClose=${onClose}>
-    <form onSubmit=${submit}>
-      <label class="field">Endpoint URL
-        <input type="text" inputmode="url" required autofocus value=${uri} onInput=${(/** @type {any} */ event) => {
-          setUri(event.target.value);
-          setTrial(null);
-        }} />
-      </label>
-      ${error && html`<p class="message bad" role="alert">${error}</p>`}
-      ${trial && html`<ul class="plain">${trial.map(({ name, isNew, handlers, added, missing }) => html`<li>
-        <strong>${name}</strong> <span class="muted">${isNew ? `new: ${handlers.join(", ")}` : added.length + missing.length ? "" : "same handlers"}</span>
-        ${added.length > 0 && html` <span class="good">adds ${added.join(", ")}</span>`}
-        ${missing.length > 0 && html` <span class="bad">removes ${missing.join(", ")}</span>`}
-      </li>`)}</ul>`}
-      <div class="dialog-buttons">
-        <button type="button" onClick=${onClose}>Cancel</button>
-        <button type="submit" class="main" disabled=${isBusy}>${trial ? "Register" : "Preview"}</button>
-      </div>
-    </form>
+  return html`<${FormDialog} title="Register a deployment" button=${trial ? "Register" : "Preview"} onSubmit=${submit} onClose=${onClose}>
+    <${Field} title="Endpoint URL" value=${uri} set=${setUri} inputmode="url" required autofocus />
+    ${trial && html`<ul class="plain">${trial.map(({ name, isNew, handlers, added, missing }) => html`<li>
+      <strong>${name}</strong> <span class="muted">${isNew ? `new: ${handlers.join(", ")}` : added.length + missing.length ? "" : "same handlers"}</span>
+      ${added.length > 0 && html` <span class="good">adds ${added.join(", ")}</span>`}
+      ${missing.length > 0 && html` <span class="bad">removes ${missing.join(", ")}</span>`}
+    </li>`)}</ul>`}
   <//>`;
 }

@@ -4,6 +4,7 @@ import { useState } from "../vendor/libraries.js";
 import { someOf } from "../lib/sizes.js";
 import { send } from "./api.js";
 import { Dialog } from "./dialog.js";
+import { useAttempt } from "./forms.js";
 import { html } from "./html.js";
 
 /** Displays the commands in a message from the server as code. @param {string} text */
@@ -11,19 +12,13 @@ const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? htm
 
 /** @param {{ of: any, onClose: () => void, onDone: () => void }} props  `of` is a rollout. */
 export function Rollback({ of: { program, services, previous, previous_version }, onClose, onDone }) {
-  const [{ isWaiting = false, error = "", cautions = null }, setState] = useState(/** @type {{ isWaiting?: boolean, error?: string, cautions?: string[] }} */ ({}));
+  const [cautions, setCautions] = useState(/** @type {string[] | null} */ (null));
+  const { isBusy: isWaiting, error, attempt } = useAttempt("Roll back");
   const target = html`<strong>${program ? `version ${previous_version} of ${program}` : `deployment ${previous}`}</strong>`;
-  async function act() {
-    setState({ isWaiting: true });
-    try {
-      const done = await send("POST", "perdure/rollback", { version: previous });
-      if (done.cautions.length > 0) setState({ cautions: done.cautions });
-      else onClose();
-    } catch (problem) {
-      setState({ error: /** @type {Error} */ (problem).message });
-    }
-    onDone();
-  }
+  const act = () => attempt(
+    () => send("POST", "perdure/rollback", { version: previous }).finally(onDone),
+    (/** @type {any} */ done) => (done.cautions.length > 0 ? setCautions(done.cautions) : onClose()),
+  );
   if (cautions) {
     return html`<${Dialog} title="Rolled back" onClose=${onClose}>
       <p>Calls now go to ${target}.</p>
@@ -36,10 +31,10 @@ export function Rollback({ of: { program, services, previous, previous_version }
       ? html`<p>New calls to ${someOf(services)} will go to ${target} again. Unfinished invocations will move too, if their journals fit its code.</p>`
       : html`<p>New calls to all services of ${target} will go there again. Invocations that started on the new deployment will stay on it.</p>`}
     ${isWaiting && html`<p class="muted" role="status">Waiting for the old version to serve…</p>`}
-    ${error && html`<p class="message bad" role="alert">${withCode(error)}</p>`}
+    ${error && html`<p class="message bad" role="alert">${withCode(error.message)}</p>`}
     <div class="dialog-buttons">
       <button type="button" onClick=${onClose}>${isWaiting ? "Close" : "Cancel"}</button>
-      <button type="button" class="main" disabled=${isWaiting} onClick=${act}>Roll back</button>
+      <button type="button" class="main" aria-disabled=${isWaiting} onClick=${act}>Roll back</button>
     </div>
   <//>`;
 }
