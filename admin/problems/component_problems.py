@@ -410,7 +410,7 @@ PARTS = {
         "the webhook {} rejected its last request",
         "compare its settings (`perdure webhooks describe NAME`) with the sender's, then resend "
         "the event. This clears when a request is accepted, or after a day",
-        kind="hook",
+        kind="webhook",
         page_advice=compose(
             "compare its settings with the sender's, then resend the event. This clears when a "
             "request is accepted, or after a day"
@@ -421,7 +421,7 @@ PARTS = {
         "the webhook {} received events without a key, so they all went to the same object",
         "compare its key (`perdure webhooks describe NAME`) with the sender's events. This clears "
         "when you change the webhook, or a day after the last such event",
-        kind="hook",
+        kind="webhook",
         page_advice=compose(
             "compare its key with the sender's events. This clears when you change the webhook, "
             "or a day after the last such event"

@@ -4,7 +4,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, confirmed, identifier
-from perdure.cli.output import emit_facts, emit_rows, print_error, print_message
+from perdure.cli.output import emit_facts, emit_rows, print_error, print_message, print_problems
 
 _DELIVERIES_SHOWN = 10
 _AT = "/perdure/hooks"
@@ -83,6 +83,7 @@ def create(
         body["events"] = events
     document = context.client.request("PUT", path_to(_AT, name), body).document
     context.emit(document, lambda: _show(document))
+    print_problems([document])
     print_message(f"Saved hook {name}. To send a test event, run `perdure hooks test {name}`.")
 
 
@@ -102,6 +103,7 @@ def list_(context: CliContext) -> None:
             "DISABLED": "disabled",
         },
     )
+    print_problems(rows_of(document, "hooks"))
 
 
 @hooks.command()
@@ -126,6 +128,7 @@ def describe(context: CliContext, name: str) -> None:
             emit_rows(deliveries, {"DELIVERY": "id", "STATUS": "status", "CREATED": "created_at"})
 
     context.emit(document, show)
+    print_problems([document])
 
 
 @hooks.command()

@@ -4,7 +4,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
-from perdure.cli.output import emit_facts, emit_rows, print_message
+from perdure.cli.output import emit_facts, emit_rows, print_message, print_problems
 from perdure.core.left_out import NEW_LIMIT_NOTICE
 from perdure.core.pool_names import as_name, split_pattern, unquote_part
 
@@ -96,6 +96,7 @@ def set_(
             print_message(NEW_LIMIT_NOTICE)
 
     context.emit(document, show_rule)
+    print_problems([document])
 
 
 @limits.command()
@@ -136,6 +137,7 @@ def join(
             member[name] = value
     document = context.client.request("PUT", _MEMBERS, member).document
     context.emit(document, lambda: _emit_members([document]))
+    print_problems([document])
     _warn_about_input(pool, "the pool `none`")
 
 
@@ -167,6 +169,7 @@ def list_(context: CliContext) -> None:
             _emit_members(members)
 
     context.emit({"rules": rules, "members": members}, emit)
+    print_problems([*rules, *members])
 
 
 @limits.command()

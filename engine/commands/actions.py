@@ -303,6 +303,7 @@ class OperatorResult(Enum):
     TOO_MANY = "too_many"
     KEY_HELD = "key_held"
     SUPERSEDED = "superseded"
+    EXISTS = "exists"
 
 
 class Accepted(msgspec.Struct, frozen=True):

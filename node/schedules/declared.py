@@ -53,6 +53,19 @@ def declared_schedules(registry: Registry) -> dict[str, Definition]:
     return schedules
 
 
+def find_declared(registry: Registry, name: str) -> Definition | None:
+    """Returns the schedule that the latest code declares under a name, if there is a valid one."""
+    service_name, _, handler_name = name.partition("/")
+    service = registry.service(service_name)
+    if service is None or (handler := service.handlers.get(handler_name)) is None:
+        return None
+    deployment = registry.deployments[registry.latest[service_name]]
+    if METADATA in handler.metadata and service_name not in deployment.removed_services:
+        with suppress(PerdureError):
+            return read_declaration(handler.metadata[METADATA], service_name, handler_name)
+    return None
+
+
 def check_declarations(discovered: Discovered, registry: Registry | None = None) -> None:
     """Validates the schedules of services that are being registered.
 

@@ -27,7 +27,6 @@ from perdure.engine.commands.commands import (
     PauseSchedule,
     PlannedRun,
     PutSchedule,
-    RemoveSchedule,
     StartRuns,
 )
 from perdure.engine.schedules import NO_INVOCATION
@@ -160,8 +159,8 @@ class ScheduleService:
 
     async def _remove(self, changes: ScheduleChanges, call: Call) -> None:
         """Removes a schedule, if there is one."""
-        if _find(changes, call.key) is not None:
-            await changes.propose(call.key, RemoveSchedule(call.key, False))
+        if (row := _find(changes, call.key)) is not None:
+            await changes.remove(call.key, row)
 
     async def _set_pause(self, changes: ScheduleChanges, call: Call, *, is_paused: bool) -> None:
         reason = _PAUSED if is_paused else ""

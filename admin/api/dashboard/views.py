@@ -7,6 +7,7 @@ import msgspec
 from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Time, format_time
+from perdure.admin.api.http.preconditions import IF_ABSENT, check_absent
 from perdure.admin.api.http.requests import Request
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.core.errors import MetadataConflict, NotFound, Unprocessable
@@ -50,6 +51,7 @@ async def list_views(context: Context, request: Request) -> Views:
     "/perdure/views/{view}",
     permission=Permission.ACT,
     body=ViewContent,
+    query=(IF_ABSENT,),
     errors=(409, 415, 422, 503),
 )
 async def put_view(context: Context, request: Request) -> View:
@@ -59,7 +61,7 @@ async def put_view(context: Context, request: Request) -> View:
         raise Unprocessable(f"the name of a view is limited to {_NAME_CHARACTERS_MAX} characters")
     changed_at = format_time(context.clock.now_ms())
     view = View(name=name, content=body.content, changed_at=changed_at)
-    await _change(context, name, view)
+    await _change(context, request, view)
     return view
 
 
@@ -73,15 +75,17 @@ async def put_view(context: Context, request: Request) -> View:
 )
 async def delete_view(context: Context, request: Request) -> None:
     """Delete a shared view for all users."""
-    await _change(context, request.parameters["view"], None)
+    await _change(context, request, None)
 
 
-async def _change(context: Context, name: str, view: View | None) -> None:
+async def _change(context: Context, request: Request, view: View | None) -> None:
     """Stores a view, or deletes it if ``view`` is None, retrying on concurrent updates."""
-    store = context.metadata
+    store, name = context.metadata, request.parameters["view"]
     for attempt in range(_ATTEMPTS_MAX):
         version, views = await _read(store)
         if view is not None:
+            is_taken = views.get(name, view) != view  # on a retry, we may have stored it
+            check_absent(request, f"shared view {name!r}", exists=is_taken)
             views[name] = view
         elif views.pop(name, None) is None and not attempt:  # on a retry, we may have deleted it
             raise NotFound(f"there is no view {name!r}")

@@ -46,13 +46,15 @@ class ListedRule(LimitRule, kw_only=True):
 
     If the rule comes from code, `declared_by` lists the services that declare it. If an operator
     has replaced such a rule, `overrides` lists those services instead. When the operator's rule is
-    removed, the rule from code applies again.
+    removed, the rule from code applies again. `problem` is present if the rule is named after a
+    service that it doesn't limit.
     """
 
     version: Count
     modified_at: Time
     declared_by: Given[list[str]] = UNSET
     overrides: Given[list[str]] = UNSET
+    problem: Given[str] = UNSET
 
 
 class PoolMember(msgspec.Struct, kw_only=True):
@@ -68,6 +70,12 @@ class PoolMember(msgspec.Struct, kw_only=True):
     urgency: Given[Limit] = UNSET
     rank: Given[Limit] = UNSET
     disabled: bool = False
+
+
+class ListedMember(PoolMember, kw_only=True):
+    """A member of a shared pool. `problem` is present if it matches no registered handler."""
+
+    problem: Given[str] = UNSET
 
 
 def rule_from(body: LimitRule) -> Rule:
@@ -89,7 +97,9 @@ def rule_from(body: LimitRule) -> Rule:
     )
 
 
-def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> ListedRule:
+def listed_rule(
+    pattern: str, rule: Rule, declared: Rule | None = None, problem: str | None = None
+) -> ListedRule:
     """Converts a rule to its API representation, omitting fields that have no effect.
 
     ``declared`` is the default rule that code declares for the same pattern, if any.
@@ -110,6 +120,7 @@ def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> Liste
         modified_at=format_time(rule.modified_at_ms),
         declared_by=given([*rule.declared_by] or None),
         overrides=[*declared.declared_by] if declared and is_override else UNSET,
+        problem=given(problem),
     )
 
 
@@ -127,14 +138,15 @@ def member_from(member: PoolMember) -> Membership:
     )
 
 
-def pool_member(membership: Membership) -> PoolMember:
+def pool_member(membership: Membership, problem: str | None = None) -> ListedMember:
     """Converts a shared pool membership to its API representation."""
-    return PoolMember(
+    return ListedMember(
         handlers=membership.handlers,
         pool=membership.pool,
         urgency=given(membership.urgency),
         rank=given(membership.rank),
         disabled=membership.disabled,
+        problem=given(problem),
     )
 
 

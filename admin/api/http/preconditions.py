@@ -1,10 +1,13 @@
-"""The ``if_absent`` precondition, which makes a write create-only."""
+"""Preconditions with which a client refuses a write that its user may not have meant."""
 
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.requests import Request
-from perdure.core.errors import Conflict
+from perdure.core.errors import Conflict, NotFound
 
 IF_ABSENT = parameters.flag("if_absent", "Fail with status 409 if it already exists.")
+IF_MATCHING = parameters.flag(
+    "if_matching", "Fail with status 404 if the response would have a `problem`."
+)
 
 
 def check_absent(request: Request, what: str, *, exists: bool) -> None:
@@ -17,3 +20,13 @@ def check_absent(request: Request, what: str, *, exists: bool) -> None:
     """
     if exists and request.get(IF_ABSENT):
         raise Conflict(f"{what} already exists")
+
+
+def check_matching(request: Request, problem: str | None) -> None:
+    """Refuses a pattern that matches nothing, if the request has ``if_matching=true``.
+
+    Raises:
+        NotFound: There is a ``problem``, and the client doesn't accept that.
+    """
+    if problem is not None and request.get(IF_MATCHING):
+        raise NotFound(problem)

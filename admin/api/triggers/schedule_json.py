@@ -7,6 +7,8 @@ from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.schedules import Schedule, ScheduleRun, run_suffix, schedule_key
+from perdure.node.registry.model import Registry
+from perdure.node.schedules.declared import find_declared
 from perdure.node.schedules.description import (
     CAUSES,
     RUN_STATUSES,
@@ -52,7 +54,8 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
     `plan` summarizes its timing, and `runs` lists its recent runs, newest first. `is_from_client`
     is true if an application created it, with a client or from a handler. `gaps` lists the past
     week's missed and skipped runs that may need a backfill, oldest first. A list of schedules omits
-    it if no runs are requested.
+    it if no runs are requested. `overrides_code` is true if the schedule replaces one that the code
+    declares, which applies again when this one is removed.
     """
 
     name: str
@@ -61,6 +64,7 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
     status: Status
     is_from_code: bool
     is_from_client: Given[bool] = UNSET
+    overrides_code: Given[bool] = UNSET
     running: Count
     queued: Count
     next_at: Given[Time] = UNSET
@@ -85,10 +89,11 @@ class ScheduleDetail(ScheduleSummary, kw_only=True):
 
 
 def summary(
-    name: str, row: Schedule, history: History, run_count: int, now_ms: int
+    name: str, row: Schedule, history: History, run_count: int, now_ms: int, registry: Registry
 ) -> ScheduleSummary:
     """Returns a schedule's summary, including its last ``run_count`` runs."""
     gaps = find_gaps(row.definition, history, now_ms)
+    is_override = not row.definition.is_from_code and find_declared(registry, name) is not None
     return ScheduleSummary(
         name=name,
         call=row.definition.call,
@@ -96,6 +101,7 @@ def summary(
         status=status_of(row),
         is_from_code=row.definition.is_from_code,
         is_from_client=is_from_client(row.definition),
+        overrides_code=is_override or UNSET,
         running=len(row.running),
         queued=len(row.queued),
         next_at=_time(next_time(row)),
@@ -107,15 +113,17 @@ def summary(
 
 
 def detail(
-    store: PartitionStore, name: str, row: Schedule, run_count: int, now_ms: int, *, has_input: bool
+    store: PartitionStore, shown: ScheduleSummary, row: Schedule, *, has_input: bool
 ) -> ScheduleDetail:
     """Returns a schedule's full details, including its input only if ``has_input`` is true."""
     fields = fields_of(row.definition)
     if not has_input:
         fields = msgspec.structs.replace(fields, input=UNSET)
-    runs = (store.schedule_runs.get(schedule_key(name), run_suffix(each)) for each in row.running)
+    runs = (
+        store.schedule_runs.get(schedule_key(shown.name), run_suffix(each)) for each in row.running
+    )
     return ScheduleDetail(
-        **msgspec.structs.asdict(summary(name, row, read_history(store, name), run_count, now_ms)),
+        **msgspec.structs.asdict(shown),
         definition=fields,
         created_at=format_time(row.created_at_ms),
         changed_at=format_time(row.changed_at_ms),

@@ -101,6 +101,31 @@ def test_backfill_reports_runs_that_wait_for_a_resume(server: RunningNode) -> No
     assert [run["status"] for run in ended(server, "held", 2)] == ["succeeded"] * 2
 
 
+@pytest.mark.parametrize(
+    ("start", "end", "reason"),
+    [("2026-01-07", "2026-01-05", "ends before it starts"), ("2999-01-05", "2999-01-07", "future")],
+)
+def test_backfill_refuses_an_impossible_period(
+    server: RunningNode, start: str, end: str, reason: str
+) -> None:
+    put(server, "impossible", cron="@daily")
+    response = server.admin("POST", path("impossible", "/backfill"), {"from": start, "to": end})
+    assert response.status == 400 and reason in response.json()["message"]
+
+
+def test_backfill_preview_starts_nothing(server: RunningNode) -> None:
+    def preview(query: str = "") -> list[str | None]:
+        target = path("previewed", f"/backfill?from=2026-01-05&to=2026-01-06{query}")
+        return [each.get("reason") for each in server.admin("GET", target).json()["times"]]
+
+    put(server, "previewed", cron="@daily")
+    assert (preview(), runs(server, "previewed")) == ([None, None], [])
+    server.admin("POST", path("previewed", "/backfill"), {"from": "2026-01-05", "to": "2026-01-05"})
+    ended(server, "previewed")
+    assert preview() == ["it has already run", None]
+    assert preview("&force=true") == [None, None]
+
+
 def test_backfill_runs_missed_times_one_after_the_other(server: RunningNode) -> None:
     put(server, "reports", cron="0 2 * * *")
     week = {"from": "2026-01-05", "to": "2026-01-11T12:00:00Z"}
@@ -134,7 +159,7 @@ def test_backfill_does_not_repeat_a_forgotten_run(
     put(server, "frequent", cron="* * * * * *", overlap="allow")
     history = ended(server, "frequent", 2)
     first, second = [run["planned_at"] for run in history if "ended_at" in run][:2]
-    monkeypatch.setattr("perdure.admin.api.triggers.schedules.SCHEDULE_RUNS_KEPT", 1)
+    monkeypatch.setattr("perdure.node.schedules.backfills.SCHEDULE_RUNS_KEPT", 1)
     with monkeypatch.context() as patch:
         patch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_KEPT", 1)
         patch.setattr("perdure.engine.schedules.SCHEDULE_RUNS_TRIM_COUNT", 1)

@@ -225,3 +225,17 @@ def test_list_limits_the_commands_after_an_outage(
     assert done.err.count("perdure schedules backfill") == 20
     assert "missed or skipped runs: 5." in done.err
     assert "backfill" not in done.out
+
+
+def test_override_and_empty_backfill_are_pointed_out(
+    terminal: Terminal, admin: FakeAdminServer
+) -> None:
+    address = ("--admin-url", admin.url)
+    admin.documents["PUT", "/perdure/schedules/job"] = (200, {"overrides_code": True})
+    done = terminal.type("schedules", "put", "job", "--call", "A/b", "--every", "1h", *address)
+    assert "overrides the schedule in your code" in done.err
+    admin.documents["POST", "/perdure/schedules/job/backfill"] = (200, {"runs": []})
+    period = ("--from", "2026-01-05", "--to", "2026-01-05")
+    assert (
+        "start of that day" in terminal.type("schedules", "backfill", "job", *period, *address).err
+    )
