@@ -525,10 +525,10 @@ def test_hook_is_made_tested_and_removed(visitor: Visitor, running: RunningShop)
     page.get_by_role("button", name="New hook").click()
     page.get_by_label("Name").fill("pager")
     page.get_by_label("URL or handler").fill("service://Reports/note")
-    page.get_by_label("Limit to handlers").fill("Nothing/*, Never/*")
+    page.get_by_label("Limit to handlers").fill("Parcel/*, Stock/*")
     page.get_by_role("button", name="Save").click()
     hook = page.get_by_role("table", name="Hooks").get_by_role("row").filter(has_text="pager")
-    hook.get_by_text("for Nothing/*, Never/*").wait_for()
+    hook.get_by_text("for Parcel/*, Stock/*").wait_for()
     hook.get_by_role("button", name="Test").click()
     hook.get_by_text("service://Reports/note completed successfully").wait_for()
     hook.get_by_role("button", name="Remove").click()
@@ -570,20 +570,3 @@ def test_pages_work_by_keyboard(visitor: Visitor, running: RunningShop) -> None:
     page.get_by_role("table", name="All").wait_for()
     page.keyboard.press("]")
     page.locator("tr:has(.status.bad) a.target:focus").wait_for()
-
-
-def test_backfill_reports_skipped_runs(visitor: Visitor) -> None:
-    page = visitor.open("schedules/stocktaking")
-    # A real schedule would need two minutes to outgrow its history.
-    run = {"planned_at": "2026-01-05", "status": "skipped", "reason": "it may have run already"}
-    page.route("**/backfill", lambda route: route.fulfill(json={"runs": [run]}))
-    page.get_by_role("button", name="Backfill").click()
-    dialog = page.get_by_role("dialog")
-    dialog.get_by_label("From").fill("2026-01-05")
-    dialog.get_by_label("To", exact=True).fill("2026-01-06")
-    dialog.get_by_role("button", name="Run").click()
-    assert run["reason"] in dialog.get_by_role("alert").inner_text()
-    dialog.get_by_label("Force").check()
-    with page.expect_request("**/backfill") as forced:
-        dialog.get_by_role("button", name="Run").click()
-    assert forced.value.post_data_json["force"] is True

@@ -49,3 +49,19 @@ export function gapsText(gaps) {
   const counts = [missed && `${missed} missed`, skipped && `${skipped} skipped`].filter(Boolean);
   return `${counts.join(" and ")} ${missed + skipped === 1 ? "run" : "runs"}`;
 }
+
+/**
+ * Returns the time zone in which to show a schedule's times: its own, or UTC if the browser doesn't know it.
+ * @param {string} [zone] @returns {string}
+ */
+export function shownZone(zone = "UTC") {
+  try {
+    new Intl.DateTimeFormat("en", { timeZone: zone });
+    return zone;
+  } catch {
+    return "UTC";
+  }
+}
+
+/** Returns the tag of a schedule that the code declares, or "". @param {{ is_from_code?: boolean, overrides_code?: boolean }} schedule */
+export const originOf = (schedule) => (schedule.is_from_code ? "from code" : schedule.overrides_code ? "overrides code" : "");

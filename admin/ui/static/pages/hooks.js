@@ -4,7 +4,8 @@ import { useState } from "../vendor/libraries.js";
 import { path, send, useData } from "../parts/api.js";
 import { Copy, Empty, Heading, Missing } from "../parts/basics.js";
 import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
-import { Act, Field, FormDialog, words } from "../parts/forms.js";
+import { Act, Field, words } from "../parts/forms.js";
+import { GuardedForm } from "../parts/guarded-form.js";
 import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
 import { may } from "../parts/session.js";
@@ -14,6 +15,7 @@ const SCHEMES = ["standard", "stripe", "github", "hmac", "none"];
 export default function Hooks() {
   const hooks = useData("perdure/hooks", { every: 15_000 });
   const webhooks = useData("perdure/webhooks", { every: 15_000 });
+  const problems = useData("perdure/cluster", { topics: "cluster" }).value?.problems ?? [];
   const [edited, edit] = useState(/** @type {{ kind: "hooks" | "webhooks", of: any } | null} */ (null));
   if (!hooks.value || !webhooks.value) return html`<${Heading} title="Hooks">Hooks<//><${Missing} data=${hooks.value ? webhooks : hooks} what="hooks" />`;
   const canChange = may("cluster");
@@ -38,7 +40,8 @@ export default function Hooks() {
       ${out.length > 0 && html`<${Long} rows=${out}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Hooks">
         <thead><tr><th>Hook</th><th class="wide">Events</th><th class="wide">Deliveries</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ each) => html`<tr key=${each.name}>
-          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.to}</p></td>
+          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.to}</p>
+            <${Faults} kind="hook" of=${each} problems=${problems} /></td>
           <td class="wide">${each.events.join(", ")}${each.handlers.length > 0 && html`<p class="muted">for ${each.handlers.join(", ")}</p>`}</td>
           <td class="wide"><a href=${address(["invocations"], { ...each.calls })}>Deliveries</a></td>
           <td class="end">${buttons("hooks", each, hooks)}</td>
@@ -53,7 +56,8 @@ export default function Hooks() {
       ${into.length > 0 && html`<${Long} rows=${into}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Webhooks">
         <thead><tr><th>Webhook</th><th class="wide">Target</th><th class="wide">Signature</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ each) => html`<tr key=${each.name}>
-          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.url}<${Copy} text=${each.url} what="the URL" /></p></td>
+          <td class="message-cell"><strong>${each.name}</strong>${each.disabled && html` <span class="tag">disabled</span>`}<p class="muted">${each.url}<${Copy} text=${each.url} what="the URL" /></p>
+            <${Faults} kind="webhook" of=${each} problems=${problems} /></td>
           <td class="wide message-cell">${each.to}</td><td class="wide muted">${each.verify}</td>
           <td class="end">${buttons("webhooks", each, webhooks)}</td>
         </tr>`)}</tbody>
@@ -61,6 +65,15 @@ export default function Hooks() {
     </section>
     ${edited && html`<${edited.kind === "hooks" ? HookForm : WebhookForm} of=${edited.of} onClose=${() => edit(null)} onDone=${edited.kind === "hooks" ? hooks.reload : webhooks.reload} />`}
   `;
+}
+
+/**
+ * Shows what is wrong with a hook or webhook, including the cluster's problems that link to it.
+ * @param {{ kind: string, of: any, problems: any[] }} props
+ */
+function Faults({ kind, of, problems }) {
+  const own = problems.filter((each) => each.what_spans?.some((/** @type {any} */ span) => span.kind === kind && span.name === of.name));
+  return [of.problem, ...own.map((each) => each.what)].filter(Boolean).map((text) => html`<p class="bad">${text}</p>`);
 }
 
 /** Sends a test event and shows the response. @param {{ name: string }} props */
@@ -86,6 +99,11 @@ function useFields(first) {
   return { fields, set };
 }
 
+/** @param {{ value: boolean, set: (value: boolean) => void }} props */
+function Disabled({ value, set }) {
+  return html`<label class="check"><input type="checkbox" checked=${value} onChange=${(/** @type {any} */ event) => set(event.target.checked)} />Disabled</label>`;
+}
+
 /** @param {FormProps} props */
 function HookForm({ of, onClose, onDone }) {
   const { fields, set } = useFields({
@@ -93,32 +111,46 @@ function HookForm({ of, onClose, onDone }) {
     ...{ handlers: (of.handlers ?? []).join(", "), include: (of.include ?? []).join(", "), secrets: (of.secrets ?? []).join(", ") },
   });
   const lists = () => Object.fromEntries(["events", "handlers", "include", "secrets"].map((name) => [name, words(fields[name])]));
-  const save = () => send("PUT", path`perdure/hooks/${fields.name}`, { to: fields.to, disabled: of.disabled ?? false, ...lists() }).then(onDone);
-  return html`<${FormDialog} title=${of.name ? `Edit ${of.name}` : "New hook"} button="Save" onSubmit=${save} onClose=${onClose}>
+  const [disabled, setDisabled] = useState(of.disabled ?? false);
+  const guards = {
+    if_absent: !of.name && `Replace the existing hook ${fields.name}, including its secrets`,
+    if_matching: fields.handlers !== of.handlers?.join(", ") && `Save ${fields.handlers} anyway`,
+  };
+  const save = (/** @type {string} */ query) => send("PUT", `${path`perdure/hooks/${fields.name}`}?${query}`, { to: fields.to, disabled, ...lists() }).then(onDone);
+  return html`<${GuardedForm} guards=${guards} title=${of.name ? `Edit ${of.name}` : "New hook"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.name && html`<${Field} title="Name" value=${fields.name} set=${set("name")} required autofocus />`}
     <${Field} title="URL or handler" value=${fields.to} set=${set("to")} required placeholder="https://…, or service://Service/handler" />
     <${Field} title="Events" value=${fields.events} set=${set("events")} required placeholder="completed, failed, canceled, killed, paused, retrying" />
     <${Field} title="Limit to handlers" value=${fields.handlers} set=${set("handlers")} placeholder="Billing/*" />
     <${Field} title="Include payloads" value=${fields.include} set=${set("include")} placeholder="input, result" />
     <${Field} title="Secret source" value=${fields.secrets} set=${set("secrets")} placeholder="env:NAME, or file:/path" />
+    <${Disabled} value=${disabled} set=${setDisabled} />
   <//>`;
 }
 
 /** @param {FormProps} props */
 function WebhookForm({ of, onClose, onDone }) {
-  const { name: _, url: __, modified_at: ___, ...settings } = of;
   const { fields, set } = useFields({
     ...{ name: of.name ?? "", to: of.to ?? "", key: of.key ?? "", verify: of.verify ?? "standard" },
     ...{ secrets: (of.secrets ?? []).join(", "), header: of.header ?? "" },
   });
-  const { name, secrets, ...others } = fields;
-  const save = () => send("PUT", path`perdure/webhooks/${name}`, { ...settings, ...others, secrets: words(secrets) }).then(onDone);
-  return html`<${FormDialog} title=${of.name ? `Edit ${of.name}` : "New webhook"} button="Save" onSubmit=${save} onClose=${onClose}>
+  const [disabled, setDisabled] = useState(of.disabled ?? false);
+  const { name, secrets, header, ...others } = fields;
+  const guards = { if_absent: !of.name && `Replace the existing webhook ${name}, including its secrets` };
+  // Each scheme rejects the settings that it doesn't use.
+  const signing = {
+    ...(fields.verify === of.verify && { digest: of.digest, encoding: of.encoding, id_header: of.id_header }),
+    ...(fields.verify === "hmac" && { header }),
+    ...(fields.verify !== "none" && { secrets: words(secrets) }),
+  };
+  const save = (/** @type {string} */ query) => send("PUT", `${path`perdure/webhooks/${name}`}?${query}`, { ...others, ...signing, disabled }).then(onDone);
+  return html`<${GuardedForm} guards=${guards} title=${of.name ? `Edit ${of.name}` : "New webhook"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.name && html`<${Field} title="Name" value=${name} set=${set("name")} required autofocus />`}
     <${Field} title="Target" value=${fields.to} set=${set("to")} required placeholder="service://Service/handler" />
     <${Field} title="Object key" value=${fields.key} set=${set("key")} placeholder="{input:/customer}" />
     <${Field} title="Signature" value=${fields.verify} set=${set("verify")} options=${SCHEMES} />
     ${fields.verify === "hmac" && html`<${Field} title="Signature header" value=${fields.header} set=${set("header")} required />`}
     ${fields.verify !== "none" && html`<${Field} title="Secret source" value=${secrets} set=${set("secrets")} required placeholder="env:NAME, or file:/path" />`}
+    <${Disabled} value=${disabled} set=${setDisabled} />
   <//>`;
 }

@@ -6,7 +6,8 @@ import { counted, grouped } from "../lib/sizes.js";
 import { send, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown } from "../parts/basics.js";
 import { Filter, filtered, filterText, Long, NoMatch } from "../parts/filter.js";
-import { Act, Field, FormDialog } from "../parts/forms.js";
+import { Act, Field } from "../parts/forms.js";
+import { GuardedForm } from "../parts/guarded-form.js";
 import { html } from "../parts/html.js";
 import { may } from "../parts/session.js";
 
@@ -46,7 +47,7 @@ export default function Limits() {
         <thead><tr><th>Applies to</th><th class="end">Concurrency limit</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ rule) => html`<tr key=${rule.pattern}>
           <td class="message-cell"><code>${rule.pattern}</code>${rule.disabled && html` <span class="tag">disabled</span>`}${rule.declared_by && html` <span class="tag" title=${rule.declared_by.join(", ")}>from code</span>`}${rule.overrides && html` <span class="tag" title=${rule.overrides.join(", ")}>overrides code</span>`}
-            ${termsOf(rule) && html`<p>${termsOf(rule)}</p>`}${rule.description && html`<p class="muted">${rule.description}</p>`}</td>
+            ${termsOf(rule) && html`<p>${termsOf(rule)}</p>`}${rule.description && html`<p class="muted">${rule.description}</p>`}${rule.problem && html`<p class="bad">${rule.problem}</p>`}</td>
           <td class="end number">${rule.concurrency === undefined ? "unlimited" : grouped(rule.concurrency)}<span class="narrow muted"> concurrent</span></td>
           <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => edit(rule)}>Edit</button>
             <${Act} title="Remove" look="in-row" method="DELETE" target=${`${LIMITS}?pattern=${encodeURIComponent(rule.pattern)}`}
@@ -59,7 +60,7 @@ export default function Limits() {
       <${Long} rows=${members}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Members">
         <thead><tr><th>Handlers</th><th>Pool</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
         <tbody>${drawn.map((/** @type {any} */ member) => html`<tr key=${`${member.handlers} ${member.pool}`}>
-          <td><code>${member.handlers}</code>${member.disabled && html` <span class="tag">disabled</span>`}</td>
+          <td class="message-cell"><code>${member.handlers}</code>${member.disabled && html` <span class="tag">disabled</span>`}${member.problem && html`<p class="bad">${member.problem}</p>`}</td>
           <td class="message-cell"><code>${member.pool}</code>${member.urgency !== undefined && html`<p class="muted">priority ${member.urgency}</p>`}</td>
           <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => join(member)}>Edit</button>
             <${Act} title="Remove" look="in-row" method="DELETE" target=${`${MEMBERS}?${new URLSearchParams({ handlers: member.handlers, pool: member.pool })}`}
@@ -96,12 +97,13 @@ const NUMBERS = ["concurrency", "burst", "queue", "weight"];
 function RuleForm({ of, onClose, onDone }) {
   const [values, setValues] = useState(/** @type {Record<string, any>} */ (of));
   const field = (/** @type {string} */ name) => ({ value: String(values[name] ?? ""), set: (/** @type {string} */ text) => setValues({ ...values, [name]: text }) });
-  const save = () => {
-    const { version, modified_at, declared_by, overrides, ...rule } = values;
+  const guards = { if_absent: !of.pattern && `Replace the existing rule ${values.pattern}`, if_matching: !of.pattern && `Save ${values.pattern} anyway` };
+  const save = (/** @type {string} */ query) => {
+    const { version, modified_at, declared_by, overrides, problem, ...rule } = values;
     const given = Object.entries(rule).filter(([, value]) => value !== "" && value !== undefined);
-    return send("PUT", LIMITS, Object.fromEntries(given.map(([name, value]) => [name, NUMBERS.includes(name) ? Number(value) : value]))).then(onDone);
+    return send("PUT", `${LIMITS}?${query}`, Object.fromEntries(given.map(([name, value]) => [name, NUMBERS.includes(name) ? Number(value) : value]))).then(onDone);
   };
-  return html`<${FormDialog} title=${of.pattern ? `Edit ${of.pattern}` : "New rule"} button="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${GuardedForm} guards=${guards} title=${of.pattern ? `Edit ${of.pattern}` : "New rule"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.pattern && html`<${Field} title="Scope, scope/key, or @pool" ...${field("pattern")} required autofocus placeholder="acme, */* or @openai" />`}
     <${Field} title="Concurrency limit" type="number" min="0" ...${field("concurrency")} placeholder="unlimited" />
     <${Field} title="Rate limit" ...${field("rate")} placeholder="300/1m" />
@@ -119,8 +121,11 @@ function MemberForm({ of, onClose, onDone }) {
   const [handlers, setHandlers] = useState(of.handlers ?? "");
   const [pool, setPool] = useState(of.pool ?? "");
   const [urgency, setUrgency] = useState(String(of.urgency ?? ""));
-  const save = () => send("PUT", MEMBERS, { ...of, handlers, pool, urgency: urgency === "" ? undefined : Number(urgency) }).then(onDone);
-  return html`<${FormDialog} title=${of.handlers ? `Edit ${of.handlers}` : "New member"} button="Save" onSubmit=${save} onClose=${onClose}>
+  const guards = { if_absent: `Replace the existing member ${handlers} of ${pool.split("/")[0]}`, if_matching: !of.handlers && `Save ${handlers} anyway` };
+  // The rank isn't sent, because it belongs to the pool that the member may be leaving.
+  const member = { handlers, pool, disabled: of.disabled, urgency: urgency === "" ? undefined : Number(urgency) };
+  const save = (/** @type {string} */ query) => send("PUT", `${MEMBERS}?from_pool=${encodeURIComponent(of.pool ?? "")}&${query}`, member).then(onDone);
+  return html`<${GuardedForm} guards=${guards} title=${of.handlers ? `Edit ${of.handlers}` : "New member"} button="Save" onSubmit=${save} onClose=${onClose}>
     ${!of.handlers && html`<${Field} title="Handlers" value=${handlers} set=${setHandlers} required autofocus placeholder="Agent/*" />`}
     <${Field} title="Shared pool" value=${pool} set=${setPool} required placeholder="@openai/{header:x-tenant}" />
     <${Field} title="Priority (0 is highest)" type="number" min="0" max="7" value=${urgency} set=${setUrgency} placeholder="set by the caller" />

@@ -1,7 +1,7 @@
 // The list of schedules, with their timing and recent outcomes.
 
 import { useState } from "../vendor/libraries.js";
-import { gapsText } from "../lib/schedules.js";
+import { gapsText, originOf } from "../lib/schedules.js";
 import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown } from "../parts/basics.js";
 import { Filter, filterText, NoMatch } from "../parts/filter.js";
@@ -38,7 +38,7 @@ function Table({ rows }) {
   return html`<table class="rows" data-rows aria-label="Schedules">
     <thead><tr><th>Schedule</th><th class="wide">Timing</th><th>Next run</th><th class="end">Recent runs</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>
-      <td class="message-cell"><a class="row-link" href=${address(["schedules", row.name])}>${row.name}</a>${row.name !== row.call && html`<p class="muted">${row.call}</p>`}${row.gaps && html`<p class="bad">${gapsText(row.gaps)}</p>`}</td>
+      <td class="message-cell"><a class="row-link" href=${address(["schedules", row.name])}>${row.name}</a>${originOf(row) && html` <span class="tag">${originOf(row)}</span>`}${row.name !== row.call && html`<p class="muted">${row.call}</p>`}${row.gaps && html`<p class="bad">${gapsText(row.gaps)}</p>`}</td>
       <td class="wide muted">${row.plan}</td>
       <td>${row.status === "active" ? html`<${Ago} at=${row.next_at} />` : html`<span class="tag">${row.status}</span>`}</td>
       <td class="end"><${Runs} of=${row.runs} /></td>
