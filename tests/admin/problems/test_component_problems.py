@@ -258,7 +258,8 @@ def break_withdrawn_versions(node: RunningNode, port: int) -> str:
     """Stands in for a worker. tests/server/test_rollbacks.py has real ones."""
     version = replace(Server().connect(FIRST, "v2", "Withdrawn"), is_withdrawn=True)
     store = node.node.components.registry
-    node._run(store.change(lambda e: replace(e, deployments=e.deployments | {version.id: version})))
+    # A real change would retry, and so clear, the failures of other tests.
+    store.registry.deployments[version.id] = version
     store.presence.connected.add(host_of(version))
     return "version v2 of main was rolled back, but is still deployed: it has workers"
 
