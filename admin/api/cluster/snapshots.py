@@ -37,6 +37,7 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
     scheduler = context.snapshotter
     if scheduler is None:
         return Snapshots(destination=None, sets=[])
+    sets = await scheduler.list_sets()
     statistics = scheduler.statistics()
     backup = statistics.backup
     return Snapshots(
@@ -45,7 +46,7 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
         is_taking=statistics.is_taking,
         failures=statistics.failures,
         stored_bytes=statistics.stored_bytes,
-        sets=[set_json(document, scheduler.pins.known) for document in scheduler.sets],
+        sets=[set_json(document, scheduler.pins.known) for document in sets],
         fault=given(statistics.fault),
         last_failure=given(statistics.last_failure or (backup.failure if backup else None)),
         writable_nodes=_writable_nodes(context),
