@@ -359,13 +359,16 @@ class Authenticator:
 
     def _find_session(self, headers: Headers, sessions: Sessions) -> Caller | None:
         """Identifies the caller by session cookie. Returns None if no cookie is valid."""
-        now_ms = self._clock.now_ms()
-        for value in find_sessions(headers, sessions, now_ms).values():
-            content = read(value, sessions, now_ms)
-            caller = self._read_session(content) if content is not None else None
-            if caller is not None and not has_ended(sessions, caller.name, value):
+        for value in find_sessions(headers, sessions, self._clock.now_ms()).values():
+            if (caller := self.identify_session(value, sessions)) is not None:
                 return caller
         return None
+
+    def identify_session(self, value: str, sessions: Sessions) -> Caller | None:
+        """Returns the caller that a session cookie belongs to, or None if the session has ended."""
+        content = read(value, sessions, self._clock.now_ms())
+        caller = self._read_session(content) if content is not None else None
+        return None if caller is None or has_ended(sessions, caller.name, value) else caller
 
     def _read_session(self, content: bytes) -> Caller | None:
         now_ms = self._clock.now_ms()

@@ -13,6 +13,7 @@ import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error as Base64Error
 from hashlib import sha256
+from math import inf
 
 import msgspec
 
@@ -34,8 +35,11 @@ SIGN_IN_COOKIE = "perdure-sign-in"
 Part of the OAuth ``state`` is appended, so that sign-ins in different tabs use different cookies.
 """
 SECRET_BITS = 256
+ENDED_MAX = 1_000
+"""The number of revocations beyond which single sessions are no longer recorded."""
 _SUFFIX_LETTERS = 8
 _STATE_LETTERS = 16
+_SESSION_LETTERS = 24
 _OWN_NAME = re.compile(
     rf"({_SECURE})?({COOKIE}(-[0-9a-f]{{{_SUFFIX_LETTERS}}})?"
     rf"|{SIGN_IN_COOKIE}(-[0-9a-f]{{{_STATE_LETTERS}}})?)".encode()
@@ -60,7 +64,8 @@ class Sessions(msgspec.Struct, frozen=True):
 
     # Newest first.
     keys: tuple[SigningKey, ...] = ()
-    # The time at which each caller was signed out. Cookies issued before then are invalid.
+    # The time at which each caller was signed out. Cookies issued before then are invalid. Single
+    # sessions are listed here too, because earlier releases would drop another field.
     ended: dict[str, int] = {}
     # The cookie name's suffix. A register from an earlier release gains one at the next rotation.
     suffix: str = ""
@@ -97,16 +102,40 @@ def end_sessions(sessions: Sessions, caller: str, now_ms: int) -> Sessions:
     return Sessions(sessions.keys, {**recent, caller: now_ms}, sessions.suffix)
 
 
+def end_session(
+    sessions: Sessions, caller: str, value: str, now_ms: int, *, spares_others: bool
+) -> Sessions:
+    """Returns a copy of ``sessions`` in which the verified cookie ``value`` is revoked.
+
+    The caller's other sessions end too, unless ``spares_others`` is true and the register has room.
+    """
+    # The node that issued the cookie may have a faster clock.
+    at_ms = max(now_ms, _issued_at_ms(value))
+    if spares_others:
+        ended = end_sessions(sessions, _session_name(value), at_ms)
+        if len(ended.ended) <= ENDED_MAX:
+            return ended
+    return end_sessions(sessions, caller, max(at_ms, sessions.ended.get(caller, 0)))
+
+
 def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
-    """Returns whether a session has been revoked with ``end_sessions``.
+    """Returns whether a session has been revoked with ``end_session`` or ``end_sessions``.
 
     ``value`` is the session's cookie, which must already have been verified.
     """
-    ended_at_ms = sessions.ended.get(caller)
-    if ended_at_ms is None:
-        return False
+    ended = sessions.ended
+    return _session_name(value) in ended or _issued_at_ms(value) <= ended.get(caller, -inf)
+
+
+def _session_name(value: str) -> str:
+    """Returns a name for a session that can't be a caller's, because it has no slash."""
+    # The cookie is decoded first, because several texts decode to the same bytes.
+    return sha256(urlsafe_b64decode(value)).hexdigest()[:_SESSION_LETTERS]
+
+
+def _issued_at_ms(value: str) -> int:
     content = urlsafe_b64decode(value)[:-_SIGNATURE_BYTES]
-    return int.from_bytes(content[-_TIME_BYTES:]) - SESSION_MS <= ended_at_ms
+    return int.from_bytes(content[-_TIME_BYTES:]) - SESSION_MS
 
 
 def sign(content: bytes, sessions: Sessions, ends_at_ms: int, cookie: str = COOKIE) -> str:

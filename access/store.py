@@ -112,17 +112,14 @@ class AccessStore(WatchedRegister[Access]):
         if edited.is_changed:
             await self.announce()
 
-    async def end_sessions(self, caller: str, now_ms: int) -> None:
-        """Revokes all of a caller's browser sessions.
+    async def revoke(self, edit: Callable[[Sessions], Sessions]) -> None:
+        """Stores the revocations that ``edit`` adds, and asks the other live nodes to load them.
 
         Raises:
             MetadataConflict, MetadataUnavailable: The register can't be written now.
         """
         edited = await edit_register(
-            self._metadata,
-            sessions.KEY,
-            Sessions,
-            lambda known: sessions.end_sessions(known or Sessions(), caller, now_ms),
+            self._metadata, sessions.KEY, Sessions, lambda known: edit(known or Sessions())
         )
         assert edited is not None  # the edit always returns a value
         self.sessions = edited.value

@@ -368,8 +368,19 @@ def test_browsers_sign_in_with_a_key(closed_node: RunningNode) -> None:
     also = {"cookie": f"{again['cookie']}; perdure=another-cluster"}
     left = closed_node.admin("DELETE", "/perdure/session", headers=also).headers["set-cookie"]
     assert left.partition("=")[0] == again["cookie"].partition("=")[0]
-    _admin(closed_node, "admin", "DELETE", "/perdure/keys/browser")
     assert closed_node.admin("GET", "/perdure/session", headers=again).status == 401
+    last = {"cookie": sign_in(made["key"]).headers["set-cookie"].partition(";")[0]}
+    assert closed_node.admin("DELETE", "/perdure/session", headers=again).status == 204
+    kept = closed_node.admin("GET", "/perdure/session", headers=last)
+    assert (kept.status, kept.headers["cache-control"]) == (200, "no-store")
+    _admin(closed_node, "admin", "DELETE", "/perdure/keys/browser")
+    assert closed_node.admin("GET", "/perdure/session", headers=last).status == 401
+
+
+def test_the_session_says_whether_lists_are_filtered(closed_node: RunningNode) -> None:
+    for caller, is_limited in (("viewer", False), ("limited", True)):
+        session = _admin(closed_node, caller, "GET", "/perdure/session").json()
+        assert session["is_limited"] is is_limited
 
 
 def test_keys_are_held_to_their_limits(closed_node: RunningNode) -> None:

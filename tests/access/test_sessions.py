@@ -4,9 +4,11 @@ from random import Random
 
 from perdure.access.sessions import (
     COOKIE,
+    ENDED_MAX,
     SESSION_KEY_MS,
     Sessions,
     cookie_header,
+    end_session,
     end_sessions,
     find_cookie,
     find_sessions,
@@ -105,3 +107,26 @@ def test_services_see_no_cookie_of_a_sign_in() -> None:
     assert without_cookie([(b"cookie", b"perdure-sign-in-x=b")]) == [
         (b"cookie", b"perdure-sign-in-x=b")
     ]
+
+
+def test_signing_out_ends_one_session_however_its_cookie_is_spelled() -> None:
+    own, other = (sign(DIGEST, FIRST, at_ms + SESSION_MS) for at_ms in (5_000, 4_000))
+    after = renew(end_session(FIRST, "key/a", own, 6_000, spares_others=True), 2, 7_000)
+    assert has_ended(after, "key/a", own) and not has_ended(after, "key/a", other)
+    assert read(f".{own}", after, 7_000) == DIGEST and has_ended(after, "key/a", f".{own}")
+    assert list(end_sessions(after, "key/b", 6_000 + SESSION_MS).ended) == ["key/b"]
+
+
+def test_older_nodes_get_a_revocation_that_covers_a_cookie_from_a_faster_clock() -> None:
+    value = sign(DIGEST, FIRST, 9_000 + SESSION_MS)
+    after = end_session(FIRST, "key/a", value, 6_000, spares_others=False)
+    assert after.ended == {"key/a": 9_000} and has_ended(after, "key/a", value)
+
+
+def test_a_full_register_takes_one_entry_per_caller() -> None:
+    sessions = Sessions(FIRST.keys, {f"{number:x}": 2_000 for number in range(ENDED_MAX - 1)})
+    for at_ms in range(5_000, 5_005):
+        value = sign(DIGEST, FIRST, at_ms + SESSION_MS)
+        sessions = end_session(sessions, "key/a", value, at_ms, spares_others=True)
+        assert has_ended(sessions, "key/a", value)
+    assert len(sessions.ended) == ENDED_MAX + 1

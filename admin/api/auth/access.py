@@ -3,6 +3,7 @@
 import msgspec
 from msgspec import UNSET
 
+from perdure.access import sessions
 from perdure.access.authenticator import Authenticator
 from perdure.access.permissions import Permission, PublicAccess
 from perdure.access.register import Access, AuthMode, Port, set_auth_mode
@@ -193,4 +194,7 @@ async def end_sessions(context: Context, request: Request) -> None:
             f"{caller!r} is not a valid caller: use the form shown in the audit log, such as "
             "key/shop or oidc/corp/ada"
         )
-    await context.authenticators.store.end_sessions(caller, context.clock.now_ms())
+    now_ms = context.clock.now_ms()
+    await context.authenticators.store.revoke(
+        lambda known: sessions.end_sessions(known, caller, now_ms)
+    )

@@ -12,12 +12,12 @@ from perdure.access.audit import REJECTED, AuditedRequest
 from perdure.access.authenticator import NEEDS_TLS
 from perdure.access.caller import ANONYMOUS
 from perdure.access.permissions import Permission, PublicAccess
-from perdure.access.sessions import cookie_header, find_sessions
+from perdure.access.sessions import cookie_header, end_session, find_sessions
 from perdure.admin.api.cluster.cluster_json import Problem, problem_json
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.http.request_recorder import REJECTIONS
-from perdure.admin.api.http.requests import Request, Response
+from perdure.admin.api.http.requests import Request, Response, error_response
 from perdure.admin.problems.problem_types import Severity
 from perdure.admin.problems.problems import problems
 from perdure.core.errors import (
@@ -26,6 +26,7 @@ from perdure.core.errors import (
     CrossSiteRequest,
     PerdureError,
 )
+from perdure.engine.commands.apply_version import SINGLE_SIGN_OUTS
 from perdure.node.config.enums import UiMode
 from perdure.node.config.values import Address
 
@@ -61,6 +62,7 @@ class Session(msgspec.Struct, kw_only=True):
 
     - `rights` describes what the user can change, and whether payloads are visible.
     - `may_inspect` is true if the user has the `inspect` permission for at least some invocations.
+    - `is_limited` is true if the user can see only some services, handlers or objects.
     - `is_local` is true if the admin port listens only on localhost.
     - `is_closed` is true if the admin port requires an API key.
     - `user` is the caller's name.
@@ -75,6 +77,7 @@ class Session(msgspec.Struct, kw_only=True):
     role: Literal["viewer", "admin"]
     rights: list[Shown]
     may_inspect: bool
+    is_limited: bool
     mode: Literal["full", "read-only", "off"]
     label: Given[str] = UNSET
     colour: str
@@ -109,6 +112,7 @@ async def get_session(context: Context, request: Request) -> Session:
         role="admin" if len(permissions) == len(_NEEDED) else "viewer",
         rights=permissions,
         may_inspect=Permission.INSPECT in caller.permissions,
+        is_limited=not caller.may(Permission.LOOK),
         mode=ui.mode.value,
         label=given(ui.label),
         colour=ui.colour.value,
@@ -194,12 +198,37 @@ def note_rejection(context: Context, request: Request, error: PerdureError) -> N
     permission=PublicAccess.FREE,
     status=204,
     meaning="The response clears the session cookie.",
+    errors=(503,),
 )
 async def sign_out(context: Context, request: Request) -> Response:
-    """Sign out by clearing the browser's session cookie."""
-    names = {context.authenticators.store.sessions.cookie: "", **_own_cookies(context, request)}
-    return Response(
-        204, [cookie_header(name, "", is_secure=each) for name in names for each in (True, False)]
+    """Sign out. This ends the browser's session on every node, and clears its cookie.
+
+    The cookie is cleared even if the request fails.
+    """
+    cookies = _own_cookies(context, request)
+    names = {context.authenticators.store.sessions.cookie, *cookies}
+    cleared = [cookie_header(name, "", is_secure=each) for name in names for each in (True, False)]
+    try:
+        for value in cookies.values():
+            await _end_session(context, value)
+    except PerdureError as error:
+        return error_response(error, *cleared)
+    return Response(204, cleared)
+
+
+async def _end_session(context: Context, value: str) -> None:
+    """Revokes a session cookie. One that no longer works causes no write."""
+    store, now_ms = context.authenticators.store, context.clock.now_ms()
+    caller = context.authenticators.admin.identify_session(value, store.sessions)
+    if caller is None:
+        return
+    try:
+        context.gateway.check_version(SINGLE_SIGN_OUTS, "sign-outs of single sessions")
+        spares_others = True
+    except PerdureError:  # Older nodes can only end all of a caller's sessions.
+        spares_others = False
+    await store.revoke(
+        lambda known: end_session(known, caller.name, value, now_ms, spares_others=spares_others)
     )
 
 
