@@ -267,9 +267,19 @@ async def lead_partition(context: Context, request: Request) -> Response:
     errors=_WITH_NODE,
 )
 async def pin_partition(context: Context, request: Request) -> Partition:
-    """Set a preferred leader, which leads the partition whenever it can."""
-    node = _to(context.cluster.status(), request).node
-    return await _edit_partition(context, request, lambda meta: pin(meta, node))
+    """Set a preferred leader, which leads the partition whenever it can.
+
+    The node must be running, and must not be drained.
+    """
+    seen = context.cluster.status()
+    to = _to(seen, request)
+    name, worker = to.value.name, to.value.worker
+    if not seen.is_up(to):
+        state = to.state.value.replace("_", " ")
+        raise MembershipRefused(f"{name} is {state}: choose a replica that is alive")
+    if worker is not WorkerState.ACTIVE:
+        raise MembershipRefused(f"{name} is {worker.value}: undrain it, or choose another replica")
+    return await _edit_partition(context, request, lambda meta: pin(meta, to.node))
 
 
 @ROUTES.add(

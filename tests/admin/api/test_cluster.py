@@ -230,9 +230,9 @@ def test_leadership_moves_to_requested_node() -> None:
         await operator.wait_for(
             "/perdure/nodes/n2", lambda row: row["state"] == NodeState.DEAD.value
         )
-        await _assert_rejected(
-            operator.send("PATCH", f"{lead}?to=n2"), MembershipRefused, "is dead"
-        )
+        for verb in ("lead", "pin"):
+            request = operator.send("PATCH", f"/perdure/partitions/0/{verb}?to=n2")
+            await _assert_rejected(request, MembershipRefused, "is dead")
 
     play(scenario)
 
@@ -446,6 +446,8 @@ def test_ambiguous_id_is_refused_but_names_work(prefix: str) -> None:
             await _assert_rejected(request, BadRequest, f"id of {prefix}2.*name of {prefix}3")
         drained = await operator.patch(f"/perdure/nodes/{prefix}3/drain")
         assert (drained["name"], drained["id"]) == (f"{prefix}3", 2)
+        request = operator.send("PATCH", f"/perdure/partitions/0/pin?to={prefix}3")
+        await _assert_rejected(request, MembershipRefused, "undrain it")
         assert (await operator.get("/perdure/nodes/N3%3A1"))["worker"] == "active"
 
     play(scenario, size=4, partitions=1)
