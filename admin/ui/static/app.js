@@ -8,7 +8,7 @@ import { Frame } from "./parts/frame.js";
 import { html } from "./parts/html.js";
 import { listen } from "./parts/keys.js";
 import { place } from "./parts/place.js";
-import { session } from "./parts/session.js";
+import { setSession } from "./parts/session.js";
 
 /**
  * The route table. Each path prefix has one loader per number of segments that follow it.
@@ -103,6 +103,7 @@ const { parts } = place.value;
 const load = loaderOf(parts);
 const first = load ? loaded(load, parts) : Promise.resolve(null);
 drawWithData(first, (shown, valueOf) => {
-  session.value = valueOf("perdure/session");
+  const found = valueOf("perdure/session");
+  if (found) setSession(found);
   render(html`<${Frame}><${LateError} /><${Page} first=${shown} /><//>`, document.body);
 });

@@ -58,14 +58,16 @@ def test_leader_of_a_partition_is_moved_preferred_and_frozen(page: "Page") -> No
     former = heading.get_by_role("link").inner_text()
     other = "n1" if former != "n1" else "n2"
     row = page.get_by_role("table", name="Replicas").get_by_role("row").filter(has_text=other)
-    row.get_by_role("button", name="Set as preferred").click()
-    row.get_by_text("preferred").wait_for()
+    # The first rebalancing may already have made it the leader.
+    prefer = row.get_by_role("button", name=re.compile("Make leader|Set as preferred"))
+    prefer.click()
+    row.get_by_text("preferred", exact=True).wait_for()
     page.get_by_role("button", name="Freeze").click()
     page.get_by_role("button", name="Unfreeze").click()
     page.get_by_role("button", name="Freeze", exact=True).wait_for()
     heading.filter(has_text=f"Partition 3 is led by {other}").wait_for()
     page.get_by_role("button", name="Clear preferred leader").click()
-    row.get_by_role("button", name="Set as preferred").wait_for()
+    prefer.wait_for()
 
 
 def test_change_is_seen_although_an_older_answer_comes_after_it(page: "Page") -> None:

@@ -23,3 +23,15 @@ export function verdict({ state, worker, is_disk_unfit: isDiskUnfit, leads, hold
   const work = `leads ${leads} ${leads === 1 ? "partition" : "partitions"}${holds > leads ? ` and follows ${holds - leads}` : ""}`;
   return worker === "active" ? work : `is ${worker === "draining" ? "draining" : "out of service"}, and ${work}`;
 }
+
+/** What a replica does in each role other than following. */
+const ROLES = new Map([["gone", "down"], ["unknown", "not reporting"], ["absent", "waiting for tables"], ["candidate", "taking over"]]);
+
+/**
+ * Describes a partition's replica, and whether it can be chosen as the leader.
+ * @param {{ leader: string | null }} part @param {{ node: string, role: string, is_coming: boolean }} replica
+ */
+export function roleOf({ leader }, { node, role, is_coming: isComing }) {
+  const text = role !== "gone" && node === leader ? "leads" : role !== "gone" && isComing ? "copying tables" : ROLES.get(role) ?? "follows";
+  return { text, canLead: text === "leads" || text === "follows" };
+}

@@ -1,12 +1,12 @@
 // The cluster page: node health, partition leaders and snapshots.
 
 import { useState } from "../vendor/libraries.js";
-import { headline } from "../lib/cluster.js";
+import { headline, roleOf } from "../lib/cluster.js";
 import { bytes, counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
 import { path, send, useData } from "../parts/api.js";
 import { Ago, Heading, Missing, Problems } from "../parts/basics.js";
-import { Dialog } from "../parts/dialog.js";
+import { FormDialog } from "../parts/forms.js";
 import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
 import { may } from "../parts/session.js";
@@ -36,7 +36,7 @@ export default function Cluster() {
           <td><a class="row-link" href=${address(["cluster", "nodes", node.name])}>${node.name}</a>${node.zone && html` <span class="muted">${node.zone}</span>`}${node.is_controller && !cluster.is_single_node && html` <span class="tag">controller</span>`}</td>
           <td><span class=${`tag ${node.state === "alive" ? "good" : "bad"}`}>${node.state}</span>${node.worker !== "active" && html` <span class="tag">${node.worker}</span>`}${node.is_disk_unfit && html` <span class="tag bad">disk</span>`}</td>
           <td class="end number">${grouped(node.leads)}</td><td class="end number wide">${grouped(node.holds)}</td>
-          <td class="end number wide">${duration(node.loop_lag_ms)}</td><td class="wide muted">${node.software ?? version.value?.server_version}</td>
+          <td class="end number wide">${node.state === "dead" ? "–" : duration(node.loop_lag_ms)}</td><td class="wide muted">${node.software ?? version.value?.server_version}</td>
           ${canChange && html`<td class="end"><button type="button" class="in-row" onClick=${() => ask(drainOrNot(node))}>${node.worker === "active" ? "Drain" : "Undrain"}</button></td>`}
         </tr>`)}</tbody>
       </table>
@@ -57,24 +57,39 @@ function drainOrNot({ name, worker }) {
 
 /** @param {{ of: Change, onClose: () => void, onDone: () => void }} props */
 function Confirm({ of, onClose, onDone }) {
-  const [error, setError] = useState("");
-  const [isBusy, setBusy] = useState(false);
-  async function act() {
-    setBusy(true);
-    try {
-      await send("PATCH", of.target);
-      onClose();
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
-      setBusy(false);
-    }
-    onDone();
-  }
-  return html`<${Dialog} title=${of.title} onClose=${onClose}>
-    <p>${of.text}</p>
-    ${error && html`<p class="message bad" role="alert">${error}</p>`}
-    <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="button" class="main" disabled=${isBusy} onClick=${act}>${of.button}</button></div>
-  <//>`;
+  return html`<${FormDialog} title=${of.title} button=${of.button} onSubmit=${() => send("PATCH", of.target).finally(onDone)} onClose=${onClose}><p>${of.text}</p><//>`;
+}
+
+/** @param {number} partition @param {string} name @returns {Change} */
+const makeLeader = (partition, name) => ({
+  title: `Make ${name} the leader of partition ${partition}?`,
+  text: `${name} will be the preferred leader, and will lead whenever it can until you clear the preference. Calls to this partition will be delayed briefly.`,
+  button: "Make leader",
+  target: path`perdure/partitions/${partition}/pin?to=${name}`,
+});
+
+/** @param {number} partition @param {string} name @returns {Change} */
+const clearPreference = (partition, name) => ({
+  title: `Stop preferring ${name} as the leader of partition ${partition}?`,
+  text: "Rebalancing may then move the leader to another node.",
+  button: "Clear preferred leader",
+  target: path`perdure/partitions/${partition}/unpin`,
+});
+
+/**
+ * A node's role in a partition.
+ * @param {{ part: any, node: any, ask: ((change: Change) => void) | null }} props
+ */
+function Cell({ part, node: { name, worker }, ask }) {
+  const replica = part.replicas.find((/** @type {any} */ each) => each.node === name);
+  const { text } = replica ? roleOf(part, replica) : { text: part.leader === name ? "leads" : "" };
+  const isPreferred = part.pinned === name;
+  const role = text === "follows" && replica.lag_records ? `${grouped(replica.lag_records)} behind` : text;
+  /** @param {string} title @param {Change} change */
+  const offer = (title, change) => (ask ? html`<button type="button" class="link" onClick=${() => ask(change)}>${title}</button>` : title);
+  return html`<td class=${text === "leads" || text === "follows" ? text : "muted"}>
+    ${text === "follows" && worker === "active" && !isPreferred ? offer(role, makeLeader(part.partition, name)) : role}${
+    isPreferred && html` (${offer("preferred", clearPreference(part.partition, name))})`}</td>`;
 }
 
 /**
@@ -84,19 +99,12 @@ function Confirm({ of, onClose, onDone }) {
 function Partitions({ cluster, ask }) {
   return html`<section aria-labelledby="partitions">
     <h2 id="partitions">Partitions</h2>
-    ${ask && html`<p class="muted">Select a follower to make it the leader.</p>`}
+    ${ask && html`<p class="muted">Select a follower to make it the preferred leader.</p>`}
     <div class="scroll" tabindex="0" role="region" aria-label="Partitions by node"><table class="grid">
       <thead><tr><th>Partition</th>${cluster.nodes.map((/** @type {any} */ node) => html`<th>${node.name}</th>`)}<th class="end">Records</th></tr></thead>
       <tbody>${cluster.partitions.map((/** @type {any} */ part) => html`<tr key=${part.partition}>
         <th scope="row"><a href=${address(["cluster", "partitions", part.partition])}>${part.partition}</a></th>
-        ${cluster.nodes.map((/** @type {any} */ node) => {
-          const replica = part.replicas.find((/** @type {any} */ each) => each.node === node.name);
-          const role = part.leader === node.name ? "leads" : replica ? (replica.lag_records ? `${grouped(replica.lag_records)} behind` : "follows") : "";
-          const change = { title: `Make ${node.name} the leader of partition ${part.partition}?`, text: "Calls to this partition will be delayed briefly.", button: "Make leader", target: path`perdure/partitions/${part.partition}/lead?to=${node.name}` };
-          return html`<td class=${role === "leads" ? "leads" : role ? "follows" : ""}>${
-            role && role !== "leads" && ask ? html`<button type="button" class="link" onClick=${() => ask(change)}>${role}</button>` : role
-          }${part.pinned === node.name && " (preferred)"}</td>`;
-        })}
+        ${cluster.nodes.map((/** @type {any} */ node) => html`<${Cell} part=${part} node=${node} ask=${ask} />`)}
         <td class="end number">${part.broken_because ?? grouped(Math.max(part.committed_lsn ?? 0, ...part.replicas.map((/** @type {any} */ each) => each.applied_lsn)))}${part.is_frozen && html` <span class="tag">frozen</span>`}</td>
       </tr>`)}</tbody>
     </table></div>
@@ -139,6 +147,7 @@ function Snapshots() {
     ${!found.destination && html`<p class="muted">Snapshots are disabled. To enable backups, set <code>snapshots.destination</code> to a directory or a bucket.</p>`}
     ${found.destination && html`<p>${latest
       ? html`Latest snapshot: <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>${pinned ? ` (${pinned} pinned)` : ""}.`
+      : found.is_sound === null ? html`<code>${found.destination}</code> hasn't been read yet.`
       : html`No snapshots yet. They will be stored in <code>${found.destination}</code>.`}</p>`}
     ${found.backup_lag_ms !== undefined && html`<p>Continuous backup is ${found.backup_lag_ms ? `${duration(found.backup_lag_ms)} behind` : "up to date"}.</p>`}
     ${(error || trouble) && html`<p class="message bad" role="alert">${error || trouble}</p>`}

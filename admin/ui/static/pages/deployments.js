@@ -39,7 +39,7 @@ export default function Deployments({ parts }) {
     ${known.length > 0 && rows.length === 0 && html`<${NoMatch} />`}
     ${known.length === 0 && (chosen
       ? html`<${Empty} title="Deployment not found."><a href="deployments">All deployments</a><//>`
-      : html`<${FirstService} onDone=${reload} />`)}
+      : html`<${FirstService} of="deployments" onDone=${reload} />`)}
     ${!chosen && html`<${DeployWatch} of=${compared} onDone=${() => { reload(); rollouts.reload(); }} />`}
     <${Long} rows=${rows}>${(/** @type {any[]} */ drawn) => html`<ul class="cards">${drawn.map((each) => html`<${Deployment} key=${each.id} of=${each} isComplete=${isComplete} />`)}</ul>`}<//>
     ${dialog === "register" && html`<${Register} onClose=${() => open(null)} onDone=${reload} />`}

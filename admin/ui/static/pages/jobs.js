@@ -13,7 +13,7 @@ export default function Jobs() {
   const { jobs } = data.value;
   return html`
     <${Heading} title="Jobs">Jobs <span class="count">${jobs.length}</span><//>
-    ${jobs.length === 0 && html`<${Empty} title="No recent jobs."><a href="invocations">To start one, filter invocations and select "Bulk action"</a><//>`}
+    ${jobs.length === 0 && html`<${Empty} of="jobs" title="No recent jobs."><a href="invocations">To start one, filter invocations and select "Bulk action"</a><//>`}
     ${jobs.length > 0 && html`<table class="rows" data-rows aria-label="Jobs">
       <thead><tr><th>Job</th><th>State</th><th class="end">Applied to</th><th class="end wide">Started</th></tr></thead>
       <tbody>${jobs.map((/** @type {any} */ job) => html`<tr key=${job.id}>

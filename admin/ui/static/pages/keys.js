@@ -38,7 +38,7 @@ export default function Keys({ parts: [, service] }) {
       <datalist id="scopes">${pools.filter((/** @type {any} */ { pool }) => !/\//.test(pool)).map((/** @type {any} */ { pool }) => html`<option value=${pool} />`)}</datalist></div>
     ${!data.value && html`<${Missing} data=${data} what="keys" />`}
     <${NotShown} of=${data.value?.missing} what="keys" />
-    ${data.value && rows.length === 0 && html`<${Empty} title=${prefix ? "No keys match this prefix." : scope ? `No keys in scope ${scope}.` : "No keys yet."} />`}
+    ${data.value && rows.length === 0 && html`<${Empty} of=${prefix ? "" : "keys"} title=${prefix ? "No keys match this prefix." : scope ? `No keys in scope ${scope}.` : "No keys yet."} />`}
     ${rows.length > 0 && html`<table class="rows" data-rows aria-label="Keys">
       <thead><tr><th>Key</th><th>Lock</th><th class="end wide">State</th></tr></thead>
       <tbody>${rows.map((row) => html`<tr key=${row.key}>

@@ -1,6 +1,6 @@
 // The node page: its health, its partitions, and anything that blocks its removal.
 
-import { concerning, verdict } from "../lib/cluster.js";
+import { concerning, roleOf, verdict } from "../lib/cluster.js";
 import { capital } from "../lib/sentences.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
@@ -20,13 +20,13 @@ const STORAGE = new Map([
 export default function Node({ parts }) {
   const name = parts[2];
   const data = useData(path`perdure/nodes/${name}`, { every: 3000, topics: "cluster" });
-  const cluster = useData("perdure/cluster", { every: 3000, topics: "cluster" }).value;
+  const status = useData("perdure/cluster", { every: 3000, topics: "cluster" });
   const version = useData("version", { every: 0 }).value;
-  const node = data.value;
-  if (!node || !cluster) return html`<${Heading} title=${name}>${name}<//><${Missing} data=${data} what="the node" />`;
+  const [node, cluster] = [data.value, status.value];
+  if (!node || !cluster) return html`<${Heading} title=${name}>${name}<//><${Missing} data=${node ? status : data} what="the node" />`;
   const held = cluster.partitions.flatMap((/** @type {any} */ part) => {
     const replica = part.replicas.find((/** @type {any} */ each) => each.node === name);
-    return part.leader === name || replica ? [{ ...part, replica, isLed: part.leader === name }] : [];
+    return part.leader === name || replica ? [{ ...part, replica, role: replica ? roleOf(part, replica).text : "leads" }] : [];
   });
   const problems = concerning(cluster.problems, name);
   const isDrained = node.worker !== "active";
@@ -61,7 +61,7 @@ export default function Node({ parts }) {
             <thead><tr><th>Partition</th><th>Role</th><th class="end">Lag</th></tr></thead>
             <tbody>${held.map((/** @type {any} */ part) => html`<tr key=${part.partition}>
               <td><a class="row-link" href=${address(["cluster", "partitions", part.partition])}>${part.partition}</a></td>
-              <td>${part.isLed ? "leads" : html`<span class="muted">${part.replica.is_coming ? "copying tables" : "follows"}${part.leader && ` ${part.leader}`}</span>`}</td>
+              <td class=${part.role === "leads" ? "" : "muted"}>${part.role}${part.role === "follows" && part.leader && ` ${part.leader}`}${part.pinned === name && html` <span class="tag">preferred</span>`}</td>
               <td class="end number muted">${part.replica?.lag_records ? counted(part.replica.lag_records, "record") : "–"}</td>
             </tr>`)}</tbody>
           </table>`}

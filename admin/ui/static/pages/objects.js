@@ -17,7 +17,7 @@ export default function Objects() {
     <${Heading} title="Objects">Objects<//>
     <${Filter} count=${all.length} what="Service" />
     ${all.length > 0 && keyed.length === 0 && html`<${NoMatch} />`}
-    ${all.length === 0 && html`<${Empty} title="No objects or workflows are registered." />`}
+    ${all.length === 0 && html`<${Empty} of="objects or workflows" title="No objects or workflows are registered." />`}
     ${keyed.length > 0 && html`<${Long} rows=${keyed}>${(/** @type {any[]} */ drawn) => html`<table class="rows" data-rows aria-label="Objects and workflows">
       <thead><tr><th>Service</th><th>Type</th><th class="wide">Handlers</th></tr></thead>
       <tbody>${drawn.map((/** @type {any} */ { name, ty, handlers }) => html`<tr key=${name}>

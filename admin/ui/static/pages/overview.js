@@ -53,7 +53,7 @@ export default function Overview() {
   const rollouts = useRollouts();
   const minute = useMinute();
   const found = data.value;
-  if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${data} what="the overview" />`;
+  if (!found || !cluster.value) return html`<${Heading} title="Overview">Overview<//><${Missing} data=${found ? cluster : data} what="the overview" />`;
   const failing = sum(found.statuses, ["backing-off"]);
   const incompleteSagas = history.value?.incomplete_sagas ?? 0;
   const { mismatches, problems, failures } = separateMismatches(cluster.value.problems, found);
@@ -171,7 +171,7 @@ function Services({ of, isComplete, range, history, registered }) {
   const isLoaded = Boolean(history && registered);
   const byName = new Map(registered?.map((each) => [each.name, each]));
   const names = [...new Set([...of.map(({ service }) => service), ...handlers.map(({ service }) => service)])].filter(Boolean);
-  if (names.length === 0) return history && html`<${Empty} title="No recent invocations."><a href="services">Call a handler</a><//>`;
+  if (names.length === 0) return history && html`<${Empty} of="recent invocations" title="No recent invocations."><a href="services">Call a handler</a><//>`;
   const rows = names.map((service) => {
     const counts = of.find((each) => each.service === service)?.counts ?? {};
     const ended = totalOfService(isLoaded ? handlers : [], service, byName.get(service));

@@ -1,6 +1,7 @@
 // The partition page: its leader, followers, log placement and replica consistency.
 
 import { useState } from "../vendor/libraries.js";
+import { roleOf } from "../lib/cluster.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { path, useData } from "../parts/api.js";
 import { Ago, Heading, Missing } from "../parts/basics.js";
@@ -32,7 +33,7 @@ export default function Partition({ parts }) {
         ? html`<${Act} title="Unfreeze" method="PATCH" target=${`${target}/unfreeze`} onDone=${data.reload} />`
         : html`<${Act} title="Freeze" method="PATCH" target=${`${target}/freeze`} onDone=${data.reload} />`}
         ${found.pinned && html`<${Act} title="Clear preferred leader" method="PATCH" target=${`${target}/unpin`} onDone=${data.reload} />`}
-        <span class="muted">${found.is_frozen ? "Rebalancing won't move this partition's leader." : "Freeze a partition to exclude it from leader rebalancing."}</span></div>`}
+        <span class="muted">${found.pinned ? `${found.pinned} leads this partition whenever it can.` : found.is_frozen ? "Rebalancing won't move this partition's leader." : "Freeze a partition to exclude it from leader rebalancing."}</span></div>`}
     </header>
     <section aria-labelledby="replicas">
       <h2 id="replicas">Replicas</h2>
@@ -40,12 +41,12 @@ export default function Partition({ parts }) {
         <thead><tr><th>Node</th><th>Role</th><th class="end wide">Applied up to</th><th class="end">Lag</th>${canChange && html`<th class="end"><span class="hidden">Action</span></th>`}</tr></thead>
         <tbody>${found.replicas.map((/** @type {any} */ each) => html`<tr key=${each.node}>
           <td>${node(each.node)}${found.pinned === each.node && html` <span class="tag">preferred</span>`}</td>
-          <td class="muted">${each.node === found.leader ? "leads" : each.is_coming ? "copying tables" : "follows"}</td>
+          <td class="muted">${roleOf(found, each).text}</td>
           <td class="end number wide muted">${grouped(each.applied_lsn)}</td>
           <td class="end number">${each.lag_records ? counted(each.lag_records, "record") : html`<span class="muted">–</span>`}</td>
           ${canChange && html`<td class="end"><span class="inline">
-            ${each.node !== found.leader && !each.is_coming && html`<${Act} title="Make leader" look="in-row" method="PATCH" target=${`${target}/lead?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
-            ${each.node !== found.pinned && html`<${Act} title="Set as preferred" look="in-row" method="PATCH" target=${`${target}/pin?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
+            ${each.node !== found.pinned && roleOf(found, each).canLead && html`<${Act} title=${each.node === found.leader ? "Set as preferred" : "Make leader"} look="in-row"
+              method="PATCH" target=${`${target}/pin?to=${encodeURIComponent(each.node)}`} onDone=${data.reload} />`}
           </span></td>`}
         </tr>`)}</tbody>
       </table>

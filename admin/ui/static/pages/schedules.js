@@ -34,7 +34,7 @@ export default function Schedules() {
 /** @param {{ rows: any[] }} props */
 function Table({ rows }) {
   if (rows.length === 0 && filterText()) return html`<${NoMatch} />`;
-  if (rows.length === 0) return html`<${Empty} title="No schedules yet."><p>A schedule calls a handler at regular times, for example every night or every 15 minutes.</p><//>`;
+  if (rows.length === 0) return html`<${Empty} of="schedules" title="No schedules yet."><p>A schedule calls a handler at regular times, for example every night or every 15 minutes.</p><//>`;
   return html`<table class="rows" data-rows aria-label="Schedules">
     <thead><tr><th>Schedule</th><th class="wide">Timing</th><th>Next run</th><th class="end">Recent runs</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>

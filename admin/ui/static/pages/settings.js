@@ -23,7 +23,7 @@ export default function Settings() {
     <nav class="more-pages" aria-label="More pages">${PAGES.filter(({ isSecond }) => isSecond).map(
       ({ path, name, icon }) => html`<a href=${path}><${Icon} name=${icon} />${name}</a>`,
     )}</nav>
-    <p class="lead">Settings, query history and recent inputs are stored in this browser.</p>
+    <p class="lead">Settings, query history and recent inputs are stored in this browser. The history and inputs are cleared when your session ends.</p>
     <div class="form">
       <${Choice} name="theme" title="Theme" options=${THEMES} />
       <${Choice} name="density" title="Density" options=${DENSITIES} />

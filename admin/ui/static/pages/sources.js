@@ -42,7 +42,7 @@ export default function Sources() {
       <header class="section-head"><h2 id="subscriptions">Subscriptions</h2><span class="space"></span>
         ${canChange && systems.length > 0 && html`<button type="button" onClick=${() => edit("subscription")}>New subscription</button>`}</header>
       <${NotShown} of=${data.value.missing} what="parts" />
-      ${all.length === 0 && html`<${Empty} title="No subscriptions yet."><p>A subscription calls a handler once for each record in a Kafka topic or each row in a PostgreSQL outbox, in order.</p><//>`}
+      ${all.length === 0 && html`<${Empty} of="subscriptions" title="No subscriptions yet."><p>A subscription calls a handler once for each record in a Kafka topic or each row in a PostgreSQL outbox, in order.</p><//>`}
       ${all.length > 0 && found.length === 0 && html`<${NoMatch} />`}
       ${found.length > 0 && html`<${Long} rows=${found}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Subscriptions">
         <thead><tr><th>Source and handler</th><th class="wide">Progress</th><th class="wide">Blocked by</th><th class="end"><span class="hidden">Action</span></th></tr></thead>
@@ -53,7 +53,7 @@ export default function Sources() {
       <header class="section-head"><h2 id="systems">Kafka clusters and databases</h2><span class="space"></span>
         ${canChange && html`<button type="button" onClick=${() => edit("cluster")}>New Kafka cluster</button>
           <button type="button" onClick=${() => edit("database")}>New database</button>`}</header>
-      ${systems.length === 0 && html`<${Empty} title="No Kafka clusters or databases yet."><p>Add a Kafka cluster or a PostgreSQL database to subscribe to it.</p><//>`}
+      ${systems.length === 0 && html`<${Empty} of="Kafka clusters or databases" title="No Kafka clusters or databases yet."><p>Add a Kafka cluster or a PostgreSQL database to subscribe to it.</p><//>`}
       ${systems.length > 0 && shown.length === 0 && html`<${NoMatch} />`}
       ${shown.length > 0 && html`<${Long} rows=${shown}>${(/** @type {any[]} */ drawn) => html`<table class="rows stacked" aria-label="Kafka clusters and databases">
         <thead><tr><th>Name</th><th class="wide">Address</th><th class="end"><span class="hidden">Action</span></th></tr></thead>

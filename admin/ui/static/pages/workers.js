@@ -12,7 +12,7 @@ export default function Workers() {
   return html`
     <header class="page-head"><${Heading} title="Workers">Workers <span class="count">${workers.length}</span><//></header>
     ${workers.length === 0
-      ? html`<${Empty} title="No workers connected.">Start one with <code>perdure run shop.py --connect URL</code>. Services that are registered by URL are listed under <a href=${address(["deployments"])}>Deployments</a>.<//>`
+      ? html`<${Empty} of="workers" title="No workers connected.">Start one with <code>perdure run shop.py --connect URL</code>. Services that are registered by URL are listed under <a href=${address(["deployments"])}>Deployments</a>.<//>`
       : html`<table class="rows" aria-label="Workers">
         <thead><tr><th>Worker</th><th class="wide">Program</th><th>Status</th><th>Slots in use</th><th class="wide">Oldest step</th></tr></thead>
         <tbody>${workers.map((/** @type {any} */ each) => html`<${Row} key=${each.id} of=${each} />`)}</tbody>

@@ -6,6 +6,7 @@ import { clock, duration, moment, relative } from "../lib/times.js";
 import { html, lazy } from "./html.js";
 import { Icon } from "./icons.js";
 import { address, visits } from "./place.js";
+import { session } from "./session.js";
 import { now, zone } from "./settings.js";
 
 /** @typedef {import("../vendor/libraries.js").ComponentChildren} Children */
@@ -161,8 +162,14 @@ export function NotShown({ of = [], what }) {
   return html`<p class="message bad" role="status">${of.length === 1 ? `Partition ${of[0]} has` : `${of.length} partitions have`} no leader, so these ${what} are incomplete.</p>`;
 }
 
-/** The empty state of a list. @param {{ title: string, children?: Children }} props */
-export function Empty({ title, children }) {
+/**
+ * The empty state of a list.
+ * @param {{ title: string, of?: string, children?: Children }} props  `of` names the items of a list
+ *   that the node filters by the user's permissions, and that may therefore only seem to be empty.
+ */
+export function Empty({ title, of, children }) {
+  if (of && !session.value) return null;
+  if (of && session.value.is_limited) return html`<div class="empty"><p class="empty-title">No ${of} are visible with your permissions.</p></div>`;
   return html`<div class="empty"><p class="empty-title">${title}</p>${children}</div>`;
 }
 

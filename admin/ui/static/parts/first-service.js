@@ -8,10 +8,10 @@ import { may } from "./session.js";
 
 const COMMANDS = "perdure run shop.py\nperdure deployments register http://localhost:9080";
 
-/** @param {{ onDone: () => void }} props */
-export function FirstService({ onDone }) {
+/** @param {{ of?: string, onDone: () => void }} props  `of` names what the page lists. */
+export function FirstService({ of = "services", onDone }) {
   const [isOpen, open] = useState(false);
-  return html`<${Empty} title="No services registered yet.">
+  return html`<${Empty} of=${of} title="No services registered yet.">
     <p>Start a service, then register its URL:</p>
     <div class="commands"><pre>${COMMANDS}</pre><${Copy} text=${COMMANDS} what="the commands" /></div>
     ${may("deployments") && html`<p><button type="button" class="main" onClick=${() => open(true)}>Register a deployment</button></p>`}

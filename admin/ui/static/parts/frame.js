@@ -1,13 +1,13 @@
 // The layout around every page: navigation, search and connection status.
 
-import { useEffect, useMemo } from "../vendor/libraries.js";
+import { useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { silentSince, useData } from "./api.js";
 import { html, lazy } from "./html.js";
 import { Icon } from "./icons.js";
 import { address, place, visits } from "./place.js";
 import { Search } from "./search.js";
-import { session } from "./session.js";
-import { choose, isHelpOpen, now, settings, zone } from "./settings.js";
+import { session, setSession } from "./session.js";
+import { choose, isHelpOpen, now, onOtherUser, settings, zone } from "./settings.js";
 import { headline } from "../lib/cluster.js";
 import { PAGES } from "../lib/pages.js";
 import { clock } from "../lib/times.js";
@@ -41,8 +41,17 @@ function Where() {
 /** The signed-in user, if any, with a sign-out button. */
 export function Account() {
   const { has_cookie: isSignedIn, user } = session.value ?? {};
+  const [hasFailed, setFailed] = useState(false);
+  const leave = () => import("./sign-in.js").then(({ signOut }) => signOut()).catch(() => setFailed(true));
   return isSignedIn && html`<span class="muted">Signed in as ${user} </span>
-    <button type="button" class="link" onClick=${async () => (await import("./sign-in.js")).signOut()}>Sign out</button>`;
+    <button type="button" class="link" onClick=${leave}>Sign out</button>
+    ${hasFailed && html` <span class="bad" role="alert">You are still signed in. Try again.</span>`}`;
+}
+
+/** A link to `#main` would open the overview, because links are relative to the base URL. @param {Event} event */
+function skipToContent(event) {
+  event.preventDefault();
+  document.getElementById("main")?.focus();
 }
 
 function Warning() {
@@ -86,15 +95,16 @@ function Problem() {
 /** @param {{ children: import("./basics.js").Children }} props */
 export function Frame({ children }) {
   const data = useData("perdure/session", { every: 30_000 });
-  useEffect(() => {
-    if (data.value) session.value = data.value;
-  }, [data.value]);
   const isRequired = /** @type {any} */ (data.error)?.status === 401;
+  useEffect(() => {
+    if (isRequired || data.value) setSession(isRequired ? null : data.value);
+  }, [data.value, isRequired]);
+  useEffect(() => onOtherUser(data.reload), []);
   // Sign-in links work even if authentication is optional. `SignIn` removes the key from the URL,
   // so remember that there was one until the next navigation.
   const hasLink = useMemo(() => /^#(sign-in|refused)=./.test(location.hash), [place.value]);
   return html`
-    <a class="skip" href="#main">Skip to content</a>
+    <a class="skip" href="#main" onClick=${skipToContent}>Skip to content</a>
     <header class="side">
       <a class="brand" href="./"><${Logo} />perdure</a>
       <${Navigation} />

@@ -3,8 +3,10 @@
 import { effect, signal } from "../vendor/libraries.js";
 
 const STORE = "perdure";
+// The settings that only affect how pages look. All others may hold a user's data.
+const PREFERENCES = ["theme", "density", "zone", "keys", "live", "columns", "widths"];
 const DEFAULTS = {
-  ...{ theme: "", density: "", zone: "", keys: true, live: true },
+  ...{ theme: "", density: "", zone: "", keys: true, live: true, user: "anonymous" },
   ...{ queries: /** @type {string[]} */ ([]), columns: /** @type {string[]} */ ([]) },
   ...{ widths: /** @type {Record<string, number>} */ ({}), inputs: /** @type {Record<string, string>} */ ({}) },
 };
@@ -20,20 +22,43 @@ function read() {
 
 export const settings = signal(read());
 
-/** Updates and saves the given settings. @param {Partial<typeof DEFAULTS>} changes */
-export function choose(changes) {
-  settings.value = { ...settings.value, ...changes };
+/** @param {typeof DEFAULTS} all */
+function save(all) {
   try {
-    localStorage.setItem(STORE, JSON.stringify(settings.value));
+    localStorage.setItem(STORE, JSON.stringify(all));
   } catch {
     // If storage is unavailable, settings last until the page is closed.
   }
 }
 
+/** Updates and saves the given settings. @param {Partial<typeof DEFAULTS>} changes */
+export function choose(changes) {
+  settings.value = { ...settings.value, ...changes };
+  // Only the changes are saved, so that this tab can't bring back what another has cleared.
+  save({ ...read(), ...changes });
+}
+
 /** Clears all saved settings. */
 export function forgetAll() {
-  localStorage.removeItem(STORE);
-  settings.value = { ...DEFAULTS };
+  settings.value = { ...DEFAULTS, user: settings.value.user };
+  save(settings.value);
+}
+
+/**
+ * Records who is using the browser, and clears the history of anyone else.
+ * @param {string} user  The user's name, or an empty string if nobody is signed in.
+ */
+export function claim(user) {
+  /** @param {typeof DEFAULTS} all */
+  const own = (all) => all.user === user ? all : { ...DEFAULTS, ...Object.fromEntries(Object.entries(all).filter(([name]) => PREFERENCES.includes(name))), user };
+  const saved = read();
+  if (saved.user !== user) save(own(saved));
+  settings.value = own(settings.peek());
+}
+
+/** Calls `listener` when the user changes in another tab. @param {() => void} listener */
+export function onOtherUser(listener) {
+  addEventListener("storage", () => read().user === settings.peek().user || listener());
 }
 
 /**

@@ -1,10 +1,10 @@
 // Sign-in with an API key or with an issuer from the access file. The node sets an HttpOnly cookie.
 
 import { useEffect, useState } from "../vendor/libraries.js";
-import { send, useData } from "./api.js";
+import { ApiError, send, useData } from "./api.js";
 import { Heading } from "./basics.js";
 import { html } from "./html.js";
-import { choose } from "./settings.js";
+import { claim } from "./settings.js";
 
 /**
  * Reads and clears the URL fragment, which may hold a key from `perdure auth login` or an error
@@ -69,9 +69,18 @@ export function SignIn({ isRequired }) {
     </form>`;
 }
 
-/** Signs out, and clears any saved handler inputs. */
+/** Ends the session, and clears the user's history. */
 export async function signOut() {
-  await send("DELETE", "perdure/session");
-  choose({ inputs: {} });
+  // The address is dropped too, because it may contain a query or a filter.
+  const home = new URL(document.baseURI);
+  try {
+    await send("DELETE", "perdure/session");
+  } catch (problem) {
+    // The node clears the cookie even if it can't store the sign-out. A proxy's error has no code.
+    if (!(problem instanceof ApiError && problem.code && problem.status === 503)) throw problem;
+    home.hash = String(new URLSearchParams({ refused: `This browser is signed out, but its session could not be revoked: ${problem.message}` }));
+  }
+  claim("");
+  history.replaceState(null, "", home);
   location.reload();
 }

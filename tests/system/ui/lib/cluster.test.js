@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { concerning, headline, verdict } from "../../../../admin/ui/static/lib/cluster.js";
+import { concerning, headline, roleOf, verdict } from "../../../../admin/ui/static/lib/cluster.js";
 
 test("a node has the problems that name it", () => {
   const problems = ["n1 is dead: no node has had contact", "the disk of n1.a is full", "n10 is dead", "the clock of n1: late"].map((what) => ({ what }));
@@ -18,4 +18,12 @@ test("what a node does", () => {
 test("a heading has the beginning of a problem", () => {
   assert.equal(headline("the disk of n1 is full: free some space"), "The disk of n1 is full");
   assert.equal(headline("another says: x"), "another says");
+});
+
+test("only a running replica with tables follows, and can lead", () => {
+  const of = (/** @type {string} */ role, isComing = false) => roleOf({ leader: "n1" }, { node: "n2", role, is_coming: isComing });
+  assert.deepEqual(of("follower"), { text: "follows", canLead: true });
+  assert.deepEqual(of("gone", true), { text: "down", canLead: false });
+  assert.deepEqual(of("absent", true), { text: "copying tables", canLead: false });
+  assert.equal(of("unknown").canLead, false);
 });
