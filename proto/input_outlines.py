@@ -14,7 +14,17 @@ OUTLINES_METADATA = "perdure.input-outlines"
 It is absent if the handler may be able to read any input.
 """
 
+VALUE_OUTLINES_METADATA = "perdure.value-outlines"
+"""The service metadata with ``ValueOutlines`` as JSON. It is absent if there are none."""
+
 Outline = dict[str, Any]
+
+
+class ValueOutlines(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The values that a service may be able to read, by name. Other names accept any value."""
+
+    state: dict[str, Outline] = {}
+    promises: dict[str, Outline] = {}
 
 
 class InputOutline(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from perdure.node.registry import input_history
 from perdure.node.registry.model import Handler, Options, Service
 from perdure.proto.definition_stamps import GUARDS_METADATA
+from perdure.proto.input_outlines import VALUE_OUTLINES_METADATA
 from perdure.proto.step_marks import AT_MOST_ONCE_METADATA
 
 _DIGITS = 16
@@ -41,7 +42,11 @@ def is_same_declaration(registered: Service, declared: Service) -> bool:
 
 def _digest(service: Service) -> str:
     handlers = {name: _normalize(handler) for name, handler in service.handlers.items()}
-    content = replace(service, handlers=handlers, revision=1, digest="", stands_in_for="")
+    metadata = dict(service.metadata)
+    metadata.pop(VALUE_OUTLINES_METADATA, None)  # older workers omit it for the same code
+    content = replace(
+        service, handlers=handlers, metadata=metadata, revision=1, digest="", stands_in_for=""
+    )
     return sha256(msgspec.msgpack.encode(content, order="sorted")).hexdigest()[:_DIGITS]
 
 

@@ -13,7 +13,7 @@ from perdure.admin.api.openapi.invocation_paths import (
 from perdure.engine.tables.invocations import HandlerKind
 from perdure.node.registry.model import Handler, Service
 from perdure.node.registry.reusable import reusable_kind
-from perdure.proto.input_outlines import OUTLINES_METADATA
+from perdure.proto.input_outlines import OUTLINES_METADATA, VALUE_OUTLINES_METADATA
 
 Document = dict[str, Any]
 
@@ -40,8 +40,8 @@ def service_document(service: Service, ingress_url: str) -> Document:
     about: Document = {"title": service.name, "version": str(service.revision)}
     if service.documentation is not None:
         about["description"] = service.documentation
-    if service.metadata:
-        about[_EXTENSION] = service.metadata
+    if metadata := {k: v for k, v in service.metadata.items() if k != VALUE_OUTLINES_METADATA}:
+        about[_EXTENSION] = metadata
     return {
         "openapi": "3.1.0",
         "info": about,

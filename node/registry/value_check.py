@@ -1,0 +1,52 @@
+"""Finds the state values and promise values that a service's code is certain to reject.
+
+Like ``input_check.py``, this uses the outlines that perdure's SDK registers, and accepts whatever
+they don't rule out.
+"""
+
+import json
+from collections.abc import Iterable
+from typing import Literal
+
+import msgspec
+
+from perdure.node.registry.input_check import find_problem
+from perdure.node.registry.model import Service
+from perdure.proto.input_outlines import VALUE_OUTLINES_METADATA, InputOutline, ValueOutlines
+from perdure.proto.input_values import ENCODED_PREFIXES, TEMPLATE_INPUT_BYTES_MAX
+
+Kind = Literal["state", "promises"]
+_NO_JSON = (
+    "it isn't valid JSON. Strings must be enclosed in double quotes, and true, false and null must "
+    "be lowercase"
+)
+
+
+def find_value_problem(revisions: Iterable[Service], kind: Kind, name: str, value: bytes) -> str:
+    """Returns why the first of a service's ``revisions`` rejects a value, or "" if any reads it."""
+    if len(value) > TEMPLATE_INPUT_BYTES_MAX or value.startswith(ENCODED_PREFIXES):
+        return ""
+    outlines = list[InputOutline]()
+    for revision in revisions:
+        try:
+            text = revision.metadata[VALUE_OUTLINES_METADATA]
+            declared = msgspec.json.decode(text, type=ValueOutlines)
+            outlines.append(InputOutline(getattr(declared, kind)[name]))
+        except (KeyError, msgspec.MsgspecError):
+            return ""
+    content = value or b"null"  # as the SDK reads it
+    if outlines and not _may_be_json(content):
+        return _NO_JSON
+    problem = find_problem(msgspec.json.encode(outlines).decode(), content)
+    return "it is empty" if problem and not value else problem.removeprefix("value: ")
+
+
+def _may_be_json(content: bytes) -> bool:
+    """Parses as leniently as the SDK, which accepts a byte order mark, NaN and lone surrogates."""
+    try:
+        json.loads(content, parse_int=str)
+    except ValueError:
+        return False
+    except RecursionError:
+        pass
+    return True
