@@ -16,9 +16,9 @@ import click
 import msgspec
 
 from perdure.cli.admin_client import AdminClient, Document, RawBody, rows_of
-from perdure.cli.input_schema import InputSchema, UnknownName, is_rounded
 from perdure.cli.output import plain, print_warning
 from perdure.proto.definition_stamps import PREVIOUS_METADATA
+from perdure.proto.input_schema import InputSchema, UnknownName, is_rounded
 from perdure.proto.json_schemas import JSON_TYPES, Schema
 
 TOO_DEEP = "the JSON is nested too deeply"
@@ -188,16 +188,7 @@ class _Signature:
         return content if exact == value else msgspec.json.encode(exact)
 
     def _find_schemas(self, value: object) -> list[Schema]:
-        schemas = [self._root]
-        # If only the first of several parameters is required, its value can be sent on its own.
-        required = self._model.get("required", ())
-        is_named = isinstance(value, dict) and not self._fields.keys().isdisjoint(value)
-        if self._has_several and len(required) == 1 and not is_named:
-            others = dict(self._fields)
-            first = others.pop(required[0])
-            if JSON_TYPES[type(value)] in self._schema.types(first):
-                schemas = [first, {"type": "object", "properties": others}]
-        return schemas
+        return self._schema.find_roots(value, has_several=self._has_several)
 
     def _check_names(self, given: dict[str, str]) -> None:
         if self._fields:

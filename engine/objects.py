@@ -76,32 +76,37 @@ def clear_state(context: ApplyContext, group: bytes, key: bytes) -> None:
     context.store.state.delete(group, state_suffix(key))
 
 
-def patch_state(context: ApplyContext, command: PatchState) -> None:
+def patch_state(context: ApplyContext, command: PatchState) -> OperatorResult | None:
     """Replaces an object's entire state at an operator's request.
 
     If the object is locked, the change waits in its inbox. The expected version is checked only
     when the change is applied, and a mismatch discards the change.
+
+    Returns ``DONE`` if the state was replaced, ``NOT_FOUND`` if it has another version, and None if
+    the change is waiting.
     """
     group = context.object(filed_service(command.service, command.flow), command.key)
     mutation = WaitingMutation(command.version, command.entries)
     lock = context.store.locks.get(group) if command.is_locked_by_handlers else None
     if lock is None:
-        apply_mutation(context, group, mutation)
-        return
+        is_done = apply_mutation(context, group, mutation)
+        return OperatorResult.DONE if is_done else OperatorResult.NOT_FOUND
     size = sum(len(key) + len(value) for key, value in command.entries)
     context.store.inbox.put(group, sequence_suffix(lock.tail), mutation, size)
     context.store.locks.put(group, Lock(lock.holder, lock.acquired_at_ms, lock.head, lock.tail + 1))
+    return None
 
 
-def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> None:
-    """Replaces an object's state, unless ``mutation`` expects a different version of it."""
+def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> bool:
+    """Replaces an object's state. Returns False if ``mutation`` expects another version of it."""
     if mutation.version is not None:
         known = state_version([(e.key, e.value) for e in state_entries(context.store, group)])
         if known != mutation.version:
-            return
+            return False
     context.store.state.clear(group)
     for key, value in mutation.entries:
         set_state(context, group, key, value)
+    return True
 
 
 def state_version(entries: list[tuple[bytes, bytes]]) -> str:

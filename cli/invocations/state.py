@@ -26,7 +26,7 @@ _ACCEPTED = (
 def state() -> None:
     """View and edit the state of virtual objects and workflows.
 
-    Changes are applied once the object's running exclusive calls have finished.
+    An object's state can't change while an exclusive call is running.
     """
 
 
@@ -81,7 +81,9 @@ def get(context: CliContext, service: str, key: str, name: str | None) -> None:
 )
 @click.option("--unset", multiple=True, metavar="NAME", help="Remove NAME. May be repeated.")
 @click.option(
-    "--force", is_flag=True, help="Overwrite the state even if it has changed in the meantime."
+    "--force",
+    is_flag=True,
+    help="Skip the type check, and overwrite the whole state once the running calls have finished.",
 )
 @confirm_option
 @admin_options
@@ -97,8 +99,9 @@ def edit(
 ) -> None:
     """Set or remove entries in the state of the object KEY of SERVICE.
 
-    Other entries are left unchanged. If a call changes the state before the edit is applied, the
-    edit is discarded, unless you pass --force.
+    Other entries are left unchanged. The command fails without changing anything if a value has
+    the wrong type, if a call changes one of these entries first, or if the object stays locked for
+    three seconds.
     """
     for name, text in values.items():
         try:
@@ -114,6 +117,7 @@ def edit(
     if document.get("is_partial"):
         raise click.ClickException(f"the state of {service}/{key} is too large to edit")
     found = {str(row.get("name")): _value(row) for row in rows_of(document, "entries")}
+    expected = {name: found.get(name) for name in (*unset, *values, *texts)}
     for name in unset:
         if found.pop(name, None) is None:
             raise click.ClickException(f"{service}/{key} has no state entry {name!r}")
@@ -125,8 +129,10 @@ def edit(
             )
     found |= {name: text.encode() for name, text in (values | texts).items()}
     confirm(f"Change {', '.join([*values, *texts, *unset])} of {service}/{key}?", yes)
-    version = None if force else document.get("version")
-    _write(context, service, key, found, version)
+    if force:
+        _replace(context, service, key, found)
+    else:
+        _change(context, service, key, found, expected)
 
 
 @state.command()
@@ -136,7 +142,7 @@ def edit(
 @confirmed("Remove all state of {service}/{key}?")
 def clear(context: CliContext, service: str, key: str) -> None:
     """Delete all state of the object KEY of SERVICE."""
-    _write(context, service, key, {}, None)
+    _replace(context, service, key, {})
 
 
 def _refuse_constant(name: str) -> None:
@@ -148,13 +154,35 @@ def _read(context: CliContext, service: str, key: str) -> Document:
     return context.client.get(path_to("/perdure/state", service, key))
 
 
-def _write(
-    context: CliContext, service: str, key: str, values: dict[str, bytes], version: object
+def _change(
+    context: CliContext,
+    service: str,
+    key: str,
+    values: dict[str, bytes],
+    expected: dict[str, bytes | None],
 ) -> None:
+    """Gives the entries in ``expected`` their new ``values``, unless they have changed."""
+    body: Document = {
+        "values": {name: _encoded(values.get(name)) for name in expected},
+        "expected": {name: _encoded(value) for name, value in expected.items()},
+    }
+    outcome = context.client.request(
+        "PATCH", path_to("/perdure/state", service, key), body
+    ).document
+    message = f"Changed the state of {service}/{key}."
+    if blocked := outcome.get("blocked_invocation"):
+        entry = outcome["blocked_entry"]
+        message += (
+            " The running call has recorded the old value. To let it read the new one, run:\n"
+            f"  perdure invocations rerun {blocked} --interrupt --from-entry {entry}"
+        )
+    document = {"service": service, "key": key, "names": sorted(values), **outcome}
+    context.emit(document, lambda: print_message(message))
+
+
+def _replace(context: CliContext, service: str, key: str, values: dict[str, bytes]) -> None:
     new_state = {name: _encoded(value) for name, value in values.items()}
     body: Document = {"object_key": key, "new_state": new_state}
-    if version is not None:
-        body["version"] = version
     context.client.request("POST", path_to("/services", service, "state"), body)
     document = {"service": service, "key": key, "names": sorted(values)}
     context.emit(document, lambda: print_message(_ACCEPTED))
@@ -177,11 +205,13 @@ def _shown(row: Document) -> object:
     return row["value"] if "value" in row else f"base64 {row['value_base64']}"
 
 
-def _encoded(value: bytes) -> str | list[int]:
+def _encoded(value: bytes | None) -> str | list[int] | None:
     """Encodes a state value for the admin API: as a string if it is UTF-8, else as a byte list.
 
     Strings are preferred because a JSON array of bytes is up to four times larger.
     """
+    if value is None:
+        return None
     try:
         return value.decode()
     except UnicodeDecodeError:

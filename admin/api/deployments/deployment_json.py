@@ -81,6 +81,7 @@ class Handler(msgspec.Struct, kw_only=True):
     abort_timeout: Given[Duration] = UNSET
     enable_lazy_state: Given[bool] = UNSET
     state_preload_policy: Given[StatePreloadPolicy] = UNSET
+    has_default_input: Given[bool] = UNSET
     input_json_schema: Given[msgspec.Raw] = UNSET
     output_json_schema: Given[msgspec.Raw] = UNSET
     info: Given[list[SettingWarning]] = UNSET
@@ -284,11 +285,19 @@ def handler_json(
         public=service.public and handler.public is not False,
         input_description=describe_input(handler),
         output_description=describe_output(handler),
+        has_default_input=_has_default_input(handler) or UNSET,
         input_json_schema=_schema(handler.input.json_schema),
         output_json_schema=_schema(handler.output.json_schema),
         retry_policy=_retry_as_stated(options.retry),
         info=[_inactivity_remark(options.inactivity_timeout_ms)] if is_ignored else UNSET,
     )
+
+
+def _has_default_input(handler: model.Handler) -> bool:
+    """Returns whether a handler's only parameter has a default, which only perdure's SDK tells."""
+    names = handler.metadata.get("perdure.input", "").partition(":")[0]
+    is_lone = bool(names) and "," not in names
+    return is_lone and handler.input.json_schema is not None and not handler.input.required
 
 
 def describe_input(handler: model.Handler) -> str:

@@ -11,12 +11,14 @@ from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request, Response
 from perdure.admin.api.http.routes import Success
+from perdure.admin.api.invocations.misspellings import check_spelling
 from perdure.core.errors import Unreachable
 from perdure.web.buffered_response import fetch
 from perdure.web.in_process import InProcessServer
 from perdure.web.request_stream import StreamFailure
 
 _CALLED_AT = "/perdure/call"
+_SCOPED_AT = "/perdure/scope"
 # These headers are meant for the admin port, and aren't forwarded.
 _KEPT_BACK = (b"cookie", b"origin", b"referer")
 _SANDBOX = [
@@ -35,7 +37,23 @@ async def call_handler(context: Context, request: Request) -> Response:
     if "key" in request.parameters:
         before, _, *after = path.removeprefix("/").split("/")
         path = "/".join(("", before, quote(request.parameters["key"], safe=""), *after))
+    # Without a key, `{service}/{handler}/send` matches the route that has one.
+    service, key, handler = map(request.parameters.get, ("service", "key", "handler"))
+    if service and (found := context.registry.registry.service(service)):
+        names = (key, handler) if found.type.is_keyed else (None, key or handler)
+        check_spelling(request, found, *names)
     return await _forward(context, request, request.method, f"{path}?{query}" if query else path)
+
+
+async def call_in_scope(context: Context, request: Request) -> Response:
+    """Call a handler in a scope through the node's ingress. `mode` is `call` or `send`."""
+    given = request.parameters
+    if service := context.registry.registry.service(given["service"]):
+        check_spelling(request, service, given.get("key"), given["handler"])
+    names = ("scope", "mode", "service", "key", "handler")
+    path = "/".join(quote(given[name], safe="") for name in names if name in given)
+    query = request.target.partition("?")[2]
+    return await _forward(context, request, "POST", f"{_SCOPED_AT}/{path}?{query}".rstrip("?"))
 
 
 async def send_signal(context: Context, request: Request) -> Response:
@@ -58,14 +76,16 @@ async def _forward(context: Context, request: Request, method: str, target: str)
     return Response(response.status, [*response.headers, *_SANDBOX], response.body)
 
 
-for _path, _id in (
-    ("{service}/{handler}", "call_handler"),
-    ("{service}/{key}/{handler}", "call_object_handler"),
-    ("{service}/{key}/{handler}/{mode}", "send_to_object_handler"),
+for _path, _id, _endpoint in (
+    (_CALLED_AT + "/{service}/{handler}", "call_handler", call_handler),
+    (_CALLED_AT + "/{service}/{key}/{handler}", "call_object_handler", call_handler),
+    (_CALLED_AT + "/{service}/{key}/{handler}/{mode}", "send_to_object_handler", call_handler),
+    (_SCOPED_AT + "/{scope}/{mode}/{service}/{handler}", "call_in_scope", call_in_scope),
+    (_SCOPED_AT + "/{scope}/{mode}/{service}/{key}/{handler}", "call_key_in_scope", call_in_scope),
 ):
     ROUTES.add(
         "POST",
-        f"{_CALLED_AT}/{_path}",
+        _path,
         permission=Permission.CALL,
         is_filtered=True,
         has_raw_body=True,
@@ -75,7 +95,7 @@ for _path, _id in (
             Success(202, meaning="The invocation was sent."),
         ),
         id=_id,
-    )(call_handler)
+    )(_endpoint)
 
 for _verb in ("resolve", "reject"):
     ROUTES.add(

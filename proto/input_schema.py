@@ -22,6 +22,21 @@ class UnknownName(msgspec.Struct, frozen=True):
 class InputSchema(JsonSchema):
     """A JSON schema that finds the unknown names and the decimals in an input."""
 
+    def find_roots(self, value: object, *, has_several: bool) -> list[Schema]:
+        """Returns the schemas that a whole input may follow.
+
+        If a handler ``has_several`` parameters, and only the first is required, its value can be
+        sent on its own.
+        """
+        fields, required = self.root.get("properties", {}), self.root.get("required", ())
+        is_named = isinstance(value, dict) and not fields.keys().isdisjoint(value)
+        if has_several and len(required) == 1 and not is_named:
+            others = dict(fields)
+            first = others.pop(required[0])
+            if JSON_TYPES[type(value)] in self.types(first):
+                return [first, {"type": "object", "properties": others}]
+        return [self.root]
+
     def find_unknown(
         self, value: object, schemas: Collection[object], path: str = ""
     ) -> Iterator[UnknownName]:
