@@ -6,42 +6,59 @@ const FORMATS = {
   date: "2026-01-31",
   "date-time": "2026-01-31T12:00:00Z",
   time: "12:00:00",
+  duration: "PT1H",
+  decimal: "0",
   email: "anna@example.com",
   uuid: "00000000-0000-4000-8000-000000000000",
   uri: "https://example.com/",
 };
 
+/** Generates a random idempotency key. `randomUUID` is unavailable over plain HTTP. */
+export const freshKey = () => [...crypto.getRandomValues(new Uint8Array(12))].map((each) => each.toString(16).padStart(2, "0")).join("");
+
 /**
  * Returns an example with the schema's structure. It may not satisfy every constraint.
  * @param {any} schema
+ * @param {any} [outline]  The Python SDK's outline of the same type. Only that marks every datetime.
  * @returns {unknown}
  */
-export const example = (schema) => value(schema, schema, 0);
+export const example = (schema, outline) => value(schema, outline, schema, 0);
 
-/** @param {any} schema @param {any} root @param {number} depth @returns {unknown} */
-function value(schema, root, depth) {
+/** Returns the example input of a handler from the admin API, as text. @param {any} handler */
+export function exampleInput({ input_json_schema: schema, metadata = {}, has_default_input: hasDefault }) {
+  if (!schema || hasDefault) return "";
+  return JSON.stringify(example(schema, JSON.parse(metadata["perdure.input-outlines"] ?? "[]")[0]?.body), null, 2);
+}
+
+/** @param {any} schema @param {any} outline @param {any} root @param {number} depth @returns {unknown} */
+function value(schema, outline, root, depth) {
   if (schema === null || typeof schema !== "object" || depth > DEPTH_MAX) return null;
-  if (typeof schema.$ref === "string") return value(resolve(root, schema.$ref), root, depth + 1);
+  if (outline?.type === "nullable") return value(schema, outline.schema, root, depth);
+  const inner = (/** @type {any} */ child, part = outline) => value(child, part, root, depth + 1);
   if (schema.default !== undefined) return schema.default;
+  if (typeof schema.$ref === "string") return inner(resolve(root, schema.$ref));
   if (schema.const !== undefined) return schema.const;
   const [given] = schema.examples ?? schema.enum ?? [];
   if (given !== undefined) return given;
   const options = schema.anyOf ?? schema.oneOf;
-  if (options) return value(options.find((/** @type {any} */ each) => each.type !== "null") ?? options[0], root, depth + 1);
-  if (schema.allOf) return Object.assign({}, ...schema.allOf.map((/** @type {any} */ each) => value(each, root, depth + 1)));
+  if (options) return inner(options.find((/** @type {any} */ each) => each.type !== "null") ?? options[0]);
+  if (schema.allOf) return Object.assign({}, ...schema.allOf.map((/** @type {any} */ each) => inner(each)));
   const type = Array.isArray(schema.type) ? schema.type.find((/** @type {string} */ each) => each !== "null") : schema.type;
   switch (type ?? (schema.properties ? "object" : "")) {
     case "object": {
-      const wanted = Object.entries(schema.properties ?? {});
-      return Object.fromEntries(wanted.map(([name, child]) => [name, value(child, root, depth + 1)]));
+      // An invented value for an optional field would override a default that the schema doesn't show.
+      const isOptional = (/** @type {string} */ name) => schema.required?.includes(name) === false || outline?.fields?.[name]?.required === false;
+      const wanted = Object.entries(schema.properties ?? {}).filter(([name, child]) => !isOptional(name) || child.default !== undefined || child.examples);
+      return Object.fromEntries(wanted.map(([name, child]) => [name, inner(child, outline?.fields?.[name]?.schema ?? null)]));
     }
     case "array":
-      return schema.items ? [value(schema.items, root, depth + 1)] : [];
+      if (schema.prefixItems) return schema.prefixItems.map((/** @type {any} */ each, /** @type {number} */ at) => inner(each, outline?.items_schema?.[at] ?? null));
+      return schema.items ? [inner(schema.items, outline?.items_schema ?? null)] : [];
     case "string":
-      return FORMATS[schema.format] ?? "";
+      return FORMATS[schema.format ?? outline?.type.replace("datetime", "date-time")] ?? "";
     case "integer":
     case "number":
-      return schema.minimum ?? 0;
+      return schema.minimum ?? (schema.exclusiveMinimum ?? -1) + 1;
     case "boolean":
       return false;
     default:

@@ -1,4 +1,4 @@
-// Builds edits of an object's state. An edit always replaces the entire state.
+// Converts an object's state values for editing, and back.
 
 import { parseTree } from "./json-text.js";
 
@@ -7,36 +7,10 @@ const SHAPE = /\r\t\r\t[ \t\n\r]+(?=[\]}]?$)/;
 const BY_POSITION = [...'["|"'].map((each) => [6, 4, 2, 0].map((shift) => " \t\n\r"[(each.charCodeAt(0) >> shift) & 3]).join("")).join("");
 
 /** @typedef {{ name: string, size: number, value?: string, value_base64?: string }} Entry
- * @typedef {Record<string, string | number[]>} NewState  Each value is text or a list of bytes. */
+ * @typedef {string | number[] | null} Value  Text, a list of bytes, or null if there is no value. */
 
-/**
- * Converts state entries to the format that the admin API accepts.
- * @param {Entry[]} entries @returns {NewState}
- */
-export function whole(entries) {
-  return Object.fromEntries(entries.map(({ name, value, value_base64: base64 }) => [name, value ?? octets(base64 ?? "")]));
-}
-
-/**
- * Returns the state with one value replaced, or removed if `value` is null.
- * @param {Entry[]} entries @param {string} name @param {string | null} value
- */
-export function withValue(entries, name, value) {
-  const state = whole(entries);
-  if (value === null) delete state[name];
-  else state[name] = value;
-  return state;
-}
-
-/**
- * Whether the stored entries are equal to `state`.
- * @param {Entry[]} entries @param {NewState} state
- */
-export function isSame(entries, state) {
-  const found = whole(entries);
-  const names = Object.keys(found);
-  return names.length === Object.keys(state).length && names.every((name) => String(found[name]) === String(state[name]));
-}
+/** Returns an entry's value in the format that the admin API accepts. @param {Entry | undefined} entry @returns {Value} */
+export const valueOf = (entry) => (entry ? entry.value ?? octets(entry.value_base64 ?? "") : null);
 
 /** Returns a value as it is shown for editing. @param {string} stored */
 export const withoutShape = (stored) => stored.replace(SHAPE, "");

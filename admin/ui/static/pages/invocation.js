@@ -16,7 +16,7 @@ import { Children } from "../parts/children.js";
 import { html, lazy } from "../parts/html.js";
 import { Labels } from "../parts/invocation-table.js";
 import { address } from "../parts/place.js";
-import { awakeable, promise, Resolve } from "../parts/resolve.js";
+import { awakeable, namedSignal, promise, useResolve } from "../parts/resolve.js";
 import { linksFor } from "../parts/session.js";
 import { Headline } from "../parts/sentence.js";
 import { NEWEST, runKey, Steps, useTimes } from "../parts/steps.js";
@@ -77,23 +77,24 @@ export default function Invocation({ parts }) {
 }
 
 /**
- * The promises and awakeables at the end of the wait chain, which often belong to a descendant.
+ * The promises, signals and awakeables at the end of the wait chain, which often belong to a descendant.
  * @param {{ why: any, invocation: any, onDone: () => void }} props
  */
 function Awaited({ why, invocation, onDone }) {
   const last = why?.chain[why.chain.length - 1];
-  const awaited = (last?.reason?.waits_for ?? []).filter((/** @type {any} */ each) => each.kind === "awakeable" || each.kind === "promise");
+  const awaited = (last?.reason?.waits_for ?? []).filter((/** @type {any} */ each) => ["awakeable", "promise", "signal"].includes(each.kind));
   const isOwn = last?.id === invocation.id;
   // A promise's address includes the scope of its workflow, which the chain omits.
   const other = useData(awaited.length > 0 && !isOwn ? path`perdure/invocations/${last.id}?last=1` : null, { every: 0 }).value;
   const owner = isOwn ? invocation : other;
-  if (awaited.length === 0 || !owner) return null;
-  return html`<ul class="awaited">${awaited.map((/** @type {any} */ { kind, name, id }) => html`<li key=${`${owner.id} ${name ?? id}`}>
-    <span>${kind === "promise" ? html`Promise <code>${name}</code>` : html`Awakeable <${Id} id=${id} />`} of ${
+  const [button, dialog] = useResolve(onDone);
+  const targetOf = (/** @type {any} */ { kind, name, id }) =>
+    kind === "promise" ? promise(owner.service, owner.key, name, owner.scope) : kind === "signal" ? namedSignal(owner.id, name) : awakeable(owner.id, id);
+  return html`${awaited.length > 0 && owner && html`<ul class="awaited">${awaited.map((/** @type {any} */ { kind, name, id }) => html`<li key=${`${owner.id} ${kind} ${name ?? id}`}>
+    <span>${id ? html`Awakeable <${Id} id=${id} />` : html`${kind === "promise" ? "Promise" : "Signal"} <code>${name}</code>`} of ${
       isOwn ? "this invocation" : html`<a href=${address(["invocations", owner.id])}>${owner.target}</a>, which this invocation is waiting for`}</span>
-    <${Resolve} what=${`${kind === "promise" ? `promise ${name}` : "the awakeable"} of ${owner.target}`} onDone=${onDone}
-      target=${kind === "promise" ? promise(owner.service, owner.key, name, owner.scope) : awakeable(id)} />
-  </li>`)}</ul>`;
+    ${button({ target: targetOf({ kind, name, id }), what: `${id ? "the awakeable" : `${kind} ${name}`} of ${owner.target}` })}
+  </li>`)}</ul>`}${dialog}`;
 }
 
 /** Service, key and handler, each a link to its page. @param {{ of: any }} props */
@@ -183,7 +184,7 @@ function Facts({ of, times }) {
     )}</dl>
     ${times && html`<${Spent} of=${times} />`}
     <p class="links"><a href=${address(["compare", of.id])}>Compare</a>
-      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Edit and rerun</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
+      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key, scope: of.scope, "limit-key": of.limit_key })}>Edit and rerun</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
       <a href=${path`../perdure/invocations/${of.id}`} target="_blank">JSON</a></p>
     ${isSaved && html`<${Export} id=${of.id} onClose=${() => save(false)} />`}
     ${links.length > 0 && html`<p class="links">${links.map(({ name, url }) => html`<a href=${url} target="_blank" rel="noreferrer">${name}</a>`)}</p>`}

@@ -47,8 +47,8 @@ export default function Keys({ parts: [, service] }) {
         <td class="end number wide muted">${row.state_count ? bytes(row.state_size) : "none"}</td>
       </tr>`)}</tbody>
     </table>`}
-    ${scope && data.value && html`<p class="muted">Within a scope, only keys that have state or promises, or are locked by an invocation, are listed.${
-      prefix && !rows.some(({ key }) => key === prefix) && html` <a href=${address(["objects", service, prefix], { scope })}>Open ${prefix}</a> to see its other invocations.`}</p>`}
+    ${scope && data.value && html`<p class="muted">Within a scope, only keys that have state or promises, or are locked by an invocation, are listed.</p>`}
+    ${prefix && data.value && !rows.some(({ key }) => key === prefix) && html`<p class="muted message-cell"><a href=${address(["objects", service, prefix], { scope })}>Open ${prefix}</a>, although it isn't listed.</p>`}
     ${next !== undefined && html`<p class="older"><button type="button" onClick=${loadMore}>Show more</button></p>`}
   `;
 }

@@ -7,7 +7,7 @@ import { html } from "../parts/html.js";
 import { InvocationTable } from "../parts/invocation-table.js";
 import { Payload } from "../parts/payload.js";
 import { address, place } from "../parts/place.js";
-import { promise, Resolve } from "../parts/resolve.js";
+import { promise, useResolve } from "../parts/resolve.js";
 import { StateEditor } from "../parts/state-editor.js";
 
 /** @param {{ parts: string[] }} props */
@@ -19,6 +19,7 @@ export default function ObjectPage({ parts }) {
   const state = useData(path`perdure/state/${service}/${key}` + within, { topics });
   const data = useData(path`perdure/objects/${service}/${key}` + within, { topics });
   const found = data.value;
+  const [resolveButton, resolveDialog] = useResolve(data.reload);
   const isHidden = state.error instanceof ApiError && state.error.status === 403;
   if (!(state.value || isHidden) || !found) {
     return html`<${Heading} title=${key}>${key}<//><${Missing} data=${state.value || isHidden ? data : state} what="the object" />`;
@@ -33,7 +34,7 @@ export default function ObjectPage({ parts }) {
       <${InvocationTable} rows=${found.queue} label="Queue" />
     </section>`}
     ${state.value
-      ? html`<${StateEditor} service=${service} scope=${scope} of=${state.value} onSaved=${state.reload} />`
+      ? html`<${StateEditor} key=${`${service}/${key}${within}`} service=${service} scope=${scope} of=${state.value} onSaved=${state.reload} />`
       : html`<section aria-labelledby="state"><h2 id="state">State</h2>
           <p class="muted">${counted(found.state_count, "value")}, ${bytes(found.state_size)}. You don't have permission to view the values.</p></section>`}
     ${found.promises.length > 0 && html`<section aria-labelledby="promises">
@@ -42,9 +43,10 @@ export default function ObjectPage({ parts }) {
         ${each.payload
           ? html`<${Payload} payload=${each.payload} title=${each.name} />`
           : html`<h3>${each.name}</h3><p class=${each.failure ? "bad" : "muted"}>${each.failure?.message ?? each.status}</p>`}
-        ${each.status === "pending" && html`<${Resolve} target=${promise(service, key, each.name, scope)} what=${`promise ${each.name}`} onDone=${data.reload} />`}
+        ${each.status === "pending" && resolveButton({ target: promise(service, key, each.name, scope), what: `promise ${each.name}` })}
       </div>`)}</div>
     </section>`}
+    ${resolveDialog}
     <section aria-labelledby="newest">
       <h2 id="newest">Invocations</h2>
       ${found.invocations.length

@@ -1,7 +1,7 @@
 // A form for calling a handler, prefilled with its last input or an example.
 
 import { useState } from "../vendor/libraries.js";
-import { curl, example, programs } from "../lib/schemas.js";
+import { curl, exampleInput, freshKey, programs } from "../lib/schemas.js";
 import { duration } from "../lib/times.js";
 import { path, request, useData } from "./api.js";
 import { Copy } from "./basics.js";
@@ -15,9 +15,6 @@ const INVOCATION_HEADER = "x-restate-id";
 const INPUTS_MAX = 20;
 const INPUT_CHARACTERS_MAX = 20_000;
 
-/** Generates a random idempotency key. `randomUUID` is unavailable over plain HTTP. */
-const freshKey = () => [...crypto.getRandomValues(new Uint8Array(12))].map((each) => each.toString(16).padStart(2, "0")).join("");
-
 /** Saves a handler's most recent input. @param {string} name @param {string} input */
 function remember(name, input) {
   const others = Object.entries(settings.value.inputs).filter(([each]) => each !== name);
@@ -29,9 +26,10 @@ function remember(name, input) {
 
 /** @param {{ service: any, handler: any, onCalled: () => void }} props */
 export function Playground({ service, handler, onCalled }) {
-  const schema = handler.input_json_schema;
   const [typed, setBody] = useState(/** @type {string | null} */ (null));
   const [key, setKey] = useState(place.value.query.get("key") ?? "");
+  const [scope, setScope] = useState(place.value.query.get("scope") ?? "");
+  const [limitKey, setLimitKey] = useState(place.value.query.get("limit-key") ?? "");
   const [idempotency, setIdempotency] = useState(freshKey);
   const [delay, setDelay] = useState("");
   const [answer, setAnswer] = useState(/** @type {Answer | null} */ (null));
@@ -42,14 +40,23 @@ export function Playground({ service, handler, onCalled }) {
   const earlier = place.value.query.get("from");
   const input = useData(earlier && path`perdure/invocations/${earlier}/journal/0?bytes=1000000`, { every: 0 }).value?.payload;
   const name = `${service.name}/${handler.name}`;
-  const sample = schema ? JSON.stringify(example(schema), null, 2) : "";
+  const sample = exampleInput(handler);
   const body = typed ?? (input && !input.is_cut ? input.value : undefined) ?? settings.value.inputs[name] ?? sample;
   const isKeyed = service.ty !== "Service";
   const runsOnce = handler.ty === "Workflow" && service.metadata?.["perdure.reusable"] !== "true";
 
-  const target = isKeyed ? path`${service.name}/${key}/${handler.name}` : path`${service.name}/${handler.name}`;
+  // Debounced and batched calls can be neither deduplicated nor delayed individually.
+  const isGathered = Object.keys(handler.metadata ?? {}).some((each) => each.startsWith("perdure.gather."));
+  const takesKey = !runsOnce && !isGathered;
   /** @type {Record<string, string>} */
-  const headers = idempotency && !runsOnce ? { "idempotency-key": idempotency } : {};
+  const headers = idempotency && takesKey ? { "idempotency-key": idempotency } : {};
+
+  /** Returns the request's path on the ingress. @param {boolean} isSent */
+  function targetOf(isSent) {
+    const called = isKeyed ? path`${service.name}/${key}/${handler.name}` : path`${service.name}/${handler.name}`;
+    const query = [delay && path`delay=${delay}`, scope && limitKey && path`limit-key=${limitKey}`].filter(Boolean).join("&");
+    return (scope ? path`perdure/scope/${scope}/${isSent ? "send" : "call"}/` + called : called + (isSent ? "/send" : "")) + (query && `?${query}`);
+  }
 
   /** @param {boolean} isSent */
   async function call(isSent) {
@@ -59,8 +66,7 @@ export function Playground({ service, handler, onCalled }) {
     if (body !== sample || name in settings.value.inputs) remember(name, body);
     const began = performance.now();
     try {
-      const mode = isSent ? `/send${delay ? `?delay=${encodeURIComponent(delay)}` : ""}` : "";
-      const response = await request("POST", `perdure/call/${target}${mode}`, {
+      const response = await request("POST", (scope ? "" : "perdure/call/") + targetOf(isSent), {
         headers: { ...headers, ...(body && { "content-type": "application/json" }) },
         body: body || undefined,
       });
@@ -82,17 +88,20 @@ export function Playground({ service, handler, onCalled }) {
   }
 
   const field = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value);
-  const url = `${version.value?.ingress_endpoint ?? "http://localhost:8080/"}${target}`;
+  const url = `${version.value?.ingress_endpoint ?? "http://localhost:8080/"}${targetOf(delay !== "")}`;
   const codes = Object.entries({ curl: curl(url, body && compact(body), headers), ...programs(url, body && compact(body), headers) });
   return html`<section class="playground" aria-labelledby="playground">
     <h2 id="playground">Call handler</h2>
     <form onSubmit=${submit}>
       ${isKeyed && html`<label class="field">Key<input type="text" name="key" value=${key} onInput=${field(setKey)} /></label>`}
-      <label class="field">Input<textarea name="input" rows=${Math.min(Math.max(body.split("\n").length, 3), 16)} spellcheck=${false} value=${body} onInput=${field(setBody)}></textarea></label>
+      <label class="field">Input<textarea name="input" rows=${Math.min(Math.max(body.split("\n").length, 3), 16)} spellcheck=${false}
+        placeholder=${handler.has_default_input ? "Leave this empty to use the default." : ""} value=${body} onInput=${field(setBody)}></textarea></label>
       ${sample && body !== sample && html`<p><button type="button" class="link" onClick=${() => setBody(sample)}>Use example</button></p>`}
-      <details><summary>Options</summary><div class="options">
-        ${!runsOnce && html`<label class="field">Idempotency key<input type="text" value=${idempotency} onInput=${field(setIdempotency)} /></label>`}
-        <label class="field">Delay<input type="text" placeholder="10m" value=${delay} onInput=${field(setDelay)} /></label>
+      <details open=${place.value.query.has("scope")}><summary>Options</summary><div class="options">
+        ${takesKey && html`<label class="field">Idempotency key<input type="text" value=${idempotency} onInput=${field(setIdempotency)} /></label>`}
+        ${!isGathered && html`<label class="field">Delay<input type="text" placeholder="10m" value=${delay} onInput=${field(setDelay)} /></label>`}
+        <label class="field">Scope<input type="text" value=${scope} onInput=${field(setScope)} /></label>
+        ${scope && html`<label class="field">Limit key<input type="text" value=${limitKey} onInput=${field(setLimitKey)} /></label>`}
       </div></details>
       <div class="actions">
         <button type="submit" class="main" disabled=${isBusy}>${isBusy ? "Waiting …" : delay ? "Schedule" : "Call and wait"}</button>

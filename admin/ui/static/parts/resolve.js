@@ -1,14 +1,18 @@
-// The dialog for manually resolving or rejecting an awakeable or a workflow promise.
+// The dialog for manually answering an awakeable, a signal or a workflow promise.
 
 import { useState } from "../vendor/libraries.js";
 import { parseTree } from "../lib/json-text.js";
-import { path, request } from "./api.js";
-import { Dialog } from "./dialog.js";
+import { freshKey } from "../lib/schemas.js";
+import { ApiError, path, request } from "./api.js";
+import { Field, FormDialog } from "./forms.js";
 import { html } from "./html.js";
 import { may } from "./session.js";
 
-/** Returns an awakeable's admin API path. @param {string} id */
-export const awakeable = (id) => path`perdure/call/restate/awakeables/${id}`;
+/** Returns an awakeable's admin API path. @param {string} invocation @param {string} id */
+export const awakeable = (invocation, id) => path`perdure/invocations/${invocation}/awakeables/${id}`;
+
+/** Returns a signal's admin API path. @param {string} invocation @param {string} name */
+export const namedSignal = (invocation, name) => path`perdure/signals/${invocation}/${name}`;
 
 /**
  * Returns a promise's admin API path, including its scope but not the verb.
@@ -16,40 +20,39 @@ export const awakeable = (id) => path`perdure/call/restate/awakeables/${id}`;
  */
 export const promise = (service, key, name, scope) => path`perdure/promises/${service}/${key}/${name}` + (scope ? path`?scope=${scope}` : "");
 
-/** @param {{ target: string, what: string, onDone: () => void }} props  `target` is the admin API path. */
-export function Resolve({ target, what, onDone }) {
-  const [isOpen, open] = useState(false);
-  const [text, setText] = useState("");
-  const [error, setError] = useState("");
+/** @typedef {{ target: string, what: string }} Question  `target` is the admin API path. */
 
-  /** @param {"resolve" | "reject"} verb */
-  async function complete(verb) {
-    const type = verb === "resolve" ? "application/json" : "text/plain";
-    const response = await request("POST", target.replace(/(?=\?|$)/, `/${verb}`), { headers: { "content-type": type }, body: text });
-    if (response.ok) {
-      open(false);
-      onDone();
-    } else {
-      setError((await response.json().catch(() => ({}))).message ?? `status ${response.status}`);
-    }
+/**
+ * Returns a function that renders a question's button, and the dialog. The dialog outlives the
+ * button, so the typed value isn't lost if someone else answers first.
+ * @param {() => void} onDone @returns {[(question: Question) => unknown, unknown]}
+ */
+export function useResolve(onDone) {
+  const [asked, ask] = useState(/** @type {Question | null} */ (null));
+  return [
+    (question) => may("invocations") && html`<button type="button" class="in-row" onClick=${() => ask(question)}>Complete manually</button>`,
+    asked && html`<${Answer} ...${asked} onDone=${onDone} onClose=${() => ask(null)} />`,
+  ];
+}
+
+/** @param {Question & { onDone: () => void, onClose: () => void }} props */
+function Answer({ target, what, onDone, onClose }) {
+  const [text, setText] = useState("");
+  const [isRejected, setRejected] = useState(false);
+  // Signals queue up, so repeating the same answer after a lost response mustn't send a second one.
+  const [keys] = useState(/** @type {Record<string, string>} */ ({}));
+
+  async function complete() {
+    const [verb, type] = isRejected ? ["reject", "text/plain"] : ["resolve", "application/json"];
+    const headers = { "content-type": type, "idempotency-key": (keys[verb + text] ??= freshKey()) };
+    const response = await request("POST", target.replace(/(?=\?|$)/, `/${verb}`), { headers, body: text });
+    if (!response.ok) throw new ApiError(response.status, (await response.json().catch(() => ({}))).message ?? `status ${response.status}`, "");
+    onDone();
   }
 
-  if (!may("invocations")) return null;
-  return html`<button type="button" class="in-row" onClick=${() => open(true)}>Complete manually</button>
-    ${isOpen && html`<${Dialog} title=${`Complete ${what}`} onClose=${() => open(false)}>
-      <form onSubmit=${(/** @type {Event} */ event) => {
-        event.preventDefault();
-        complete("resolve");
-      }}>
-        <label class="field">Value or rejection message<textarea rows="5" spellcheck=${false} value=${text}
-          onInput=${(/** @type {any} */ event) => setText(event.target.value)}></textarea></label>
-        ${text && parseTree(text) === null && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}
-        ${error && html`<p class="message bad" role="alert">${error}</p>`}
-        <div class="dialog-buttons">
-          <button type="button" onClick=${() => open(false)}>Cancel</button>
-          <button type="button" onClick=${() => complete("reject")}>Reject</button>
-          <button type="submit" class="main">Resolve</button>
-        </div>
-      </form>
-    <//>`}`;
+  return html`<${FormDialog} title=${`Complete ${what}`} button=${isRejected ? "Reject" : "Resolve"} look=${isRejected ? "danger solid" : "main"} onSubmit=${complete} onClose=${onClose}>
+    <${Field} title=${isRejected ? "Error message" : "Value"} rows=${5} required autofocus placeholder=${isRejected ? "" : 'JSON, such as true, "text" or null'} value=${text} set=${setText} />
+    ${!isRejected && text && parseTree(text) === null && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}
+    <p><label class="check"><input type="checkbox" checked=${isRejected} onChange=${() => setRejected(!isRejected)} />Answer with an error</label></p>
+  <//>`;
 }

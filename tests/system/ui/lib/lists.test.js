@@ -6,7 +6,7 @@ import { curve, percent, percentile, percentileText, slowestSteps, spentAt, tota
 import { joined } from "../../../../admin/ui/static/lib/journal.js";
 import { example } from "../../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../../admin/ui/static/lib/sentences.js";
-import { isSame, withoutShape, withShapeOf, withValue } from "../../../../admin/ui/static/lib/state-edits.js";
+import { valueOf, withoutShape, withShapeOf } from "../../../../admin/ui/static/lib/state-edits.js";
 import { statusOf } from "../../../../admin/ui/static/lib/statuses.js";
 import { durationOf, folded, phasesOf, stepsOf } from "../../../../admin/ui/static/lib/steps.js";
 import { chart, csv, pageOf } from "../../../../admin/ui/static/lib/tables.js";
@@ -253,13 +253,9 @@ test("an example fits its schema", () => {
   assert.equal(example({ enum: ["a", "b"] }), "a");
 });
 
-test("an edit keeps the rest of the state, also what isn't text", () => {
-  const entries = [{ name: "a", size: 1, value: "1" }, { name: "raw", size: 2, value_base64: "AP8=" }];
-  const state = withValue(entries, "a", "2");
-  assert.deepEqual(state, { a: "2", raw: [0, 255] });
-  assert.equal(isSame([{ ...entries[0], value: "2" }, entries[1]], state), true);
-  assert.equal(isSame(entries, state), false);
-  assert.deepEqual(withValue(entries, "raw", null), { a: "1" });
+test("a state value is sent as text, as bytes or as null", () => {
+  const entries = [{ name: "a", size: 0, value: "" }, { name: "raw", size: 2, value_base64: "AP8=" }, undefined];
+  assert.deepEqual(entries.map(valueOf), ["", [0, 255], null]);
 });
 
 test("an edited value keeps its Python types, or is refused", () => {
