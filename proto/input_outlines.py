@@ -25,6 +25,8 @@ class ValueOutlines(msgspec.Struct, frozen=True, omit_defaults=True):
 
     state: dict[str, Outline] = {}
     promises: dict[str, Outline] = {}
+    # By the prefix of their entries' state keys.
+    mappings: dict[str, Outline] = {}
 
 
 class InputOutline(msgspec.Struct, frozen=True, omit_defaults=True):

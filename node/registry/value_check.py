@@ -12,7 +12,12 @@ import msgspec
 
 from perdure.node.registry.input_check import find_problem
 from perdure.node.registry.model import Service
-from perdure.proto.input_outlines import VALUE_OUTLINES_METADATA, InputOutline, ValueOutlines
+from perdure.proto.input_outlines import (
+    VALUE_OUTLINES_METADATA,
+    InputOutline,
+    Outline,
+    ValueOutlines,
+)
 from perdure.proto.input_values import ENCODED_PREFIXES, TEMPLATE_INPUT_BYTES_MAX
 
 Kind = Literal["state", "promises"]
@@ -28,17 +33,29 @@ def find_value_problem(revisions: Iterable[Service], kind: Kind, name: str, valu
         return ""
     outlines = list[InputOutline]()
     for revision in revisions:
-        try:
-            text = revision.metadata[VALUE_OUTLINES_METADATA]
-            declared = msgspec.json.decode(text, type=ValueOutlines)
-            outlines.append(InputOutline(getattr(declared, kind)[name]))
-        except (KeyError, msgspec.MsgspecError):
+        found = _find_outlines(revision, kind, name)
+        if not found or {"type": "any"} in found:
             return ""
+        outlines += map(InputOutline, found)
     content = value or b"null"  # as the SDK reads it
     if outlines and not _may_be_json(content):
         return _NO_JSON
     problem = find_problem(msgspec.json.encode(outlines).decode(), content)
     return "it is empty" if problem and not value else problem.removeprefix("value: ")
+
+
+def _find_outlines(revision: Service, kind: Kind, name: str) -> list[Outline]:
+    """Returns the outline of each field that may read a value."""
+    try:
+        text = revision.metadata[VALUE_OUTLINES_METADATA]
+        declared = msgspec.json.decode(text, type=ValueOutlines)
+    except (KeyError, msgspec.MsgspecError):
+        return []
+    named, prefixed = (
+        (declared.state, declared.mappings) if kind == "state" else (declared.promises, {})
+    )
+    found = [outline for prefix, outline in prefixed.items() if name.startswith(prefix)]
+    return [named[name], *found] if name in named else found
 
 
 def _may_be_json(content: bytes) -> bool:

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from perdure.proto.input_outlines import VALUE_OUTLINES_METADATA, Outline, ValueOutlines
+from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.promises import PromiseField
 from perdure.sdk.api.states import StateField
 from perdure.sdk.serialization.outlines import ANY, outline_union
@@ -18,18 +19,22 @@ def value_metadata(service: object) -> dict[str, str]:
     members = {name: member for base in bases for name, member in vars(base).items()}.values()
     state = _outline_fields(each for each in members if isinstance(each, StateField))
     promises = _outline_fields(each for each in members if isinstance(each, PromiseField))
-    if not state and not promises:
+    mappings = _outline_fields(each for each in members if isinstance(each, MappingField))
+    if all(each == ANY for kind in (state, promises, mappings) for each in kind.values()):
         return {}
-    return {VALUE_OUTLINES_METADATA: msgspec.json.encode(ValueOutlines(state, promises)).decode()}
+    outlines = ValueOutlines(state, promises, mappings)
+    return {VALUE_OUTLINES_METADATA: msgspec.json.encode(outlines).decode()}
 
 
-def _outline_fields(fields: Iterable[StateField[Any] | PromiseField[Any]]) -> dict[str, Outline]:
+def _outline_fields(
+    fields: Iterable[StateField[Any] | PromiseField[Any] | MappingField[Any]],
+) -> dict[str, Outline]:
     outlines = dict[str, Outline]()
     for field in fields:
         outline = ANY
         with suppress(NameError, AttributeError, TypeError):  # the field's first use reports it
             outline = field.codec.outline()
-        if field.name in outlines:  # several fields can share a state key
-            outline = outline_union([outlines[field.name], outline])
-        outlines[field.name] = outline
-    return {name: outline for name, outline in outlines.items() if outline != ANY}
+        name = (field.prefix or "") if isinstance(field, MappingField) else field.name
+        # Several fields can share a state key.
+        outlines[name] = outline_union([outlines[name], outline]) if name in outlines else outline
+    return outlines

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from perdure import State, Workflow, handler, promise, state
+from perdure import Object, State, Workflow, handler, mapping, promise, state
 from perdure.node.registry.digests import with_digest
 from perdure.node.registry.model import Service, ServiceType
 from perdure.node.registry.value_check import find_value_problem
@@ -89,3 +89,23 @@ def test_undefined_annotation_does_not_prevent_registration():
 def test_older_worker_declares_the_same_service():
     service = register(declare(bool))
     assert with_digest(service).digest == with_digest(replace(service, metadata={})).digest
+
+
+def test_entry_of_a_mapping_is_checked():
+    class Shelf(Object, elsewhere=True):
+        parts = mapping(int, prefix="p")
+        picture = state(b"")
+
+    service = register(Shelf)
+    assert find_value_problem([service], "state", "p1", b'"5"')
+    assert not find_value_problem([service], "state", "p1", b"5")
+    assert not find_value_problem([service], "state", "picture", b"not JSON")
+
+
+@pytest.mark.slow
+def test_refused_value_of_a_model_is_unreadable():
+    import pydantic
+
+    model = pydantic.create_model("Invoice", cents=(int, 0))
+    for hint in (model, model | None, list[model], model | Bill, pydantic.PositiveInt):
+        test_refused_value_is_unreadable(hint)

@@ -1,7 +1,11 @@
 """State changes and answers from an operator either take effect or are refused."""
 
+import asyncio
+
+import pytest
 from tests.admin.api.running_node import RunningNode
 
+from perdure.admin.api.http.context import Context
 from perdure.admin.api.objects import state_changes
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 
@@ -30,6 +34,29 @@ def test_change_of_a_locked_object_is_not_queued(server: RunningNode, monkeypatc
     server.admin("PATCH", f"/invocations/{holder}/kill")
     server.wait_status(holder, "completed")
     assert stored(server, path) == {}
+
+
+@pytest.mark.parametrize("rival", ["put", "hold"])
+def test_call_just_before_a_change(server: RunningNode, monkeypatch, rival: str) -> None:
+    propose, key, ids = Context.propose, f"raced-{rival}", list[str]()
+
+    async def propose_late(context, command, partition_key):
+        if not ids:
+            body = "written" if rival == "put" else None
+            ids.append(await asyncio.to_thread(server.send, f"/Keyed/{key}/{rival}/send", body))
+            await asyncio.to_thread(server.wait_status, ids[0], "completed" if body else "running")
+        return await propose(context, command, partition_key)
+
+    monkeypatch.setattr(Context, "propose", propose_late)
+    monkeypatch.setattr(state_changes, "_POLLS_MAX", 2)
+    path = f"/perdure/state/Keyed/{key}"
+    response = server.admin("PATCH", path, {"values": {"a": "1"}})
+    if rival == "put":
+        assert response.status == 200
+        assert sorted(stored(server, path).values()) == ['"written"', "1"]
+    else:
+        assert response.status >= 500 and "Check the state" in response.json()["message"]
+        server.admin("PATCH", f"/invocations/{ids[0]}/kill")
 
 
 def test_awakeable_takes_one_answer(server: RunningNode) -> None:

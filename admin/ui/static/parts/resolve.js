@@ -53,6 +53,7 @@ function Answer({ target, what, onDone, onClose }) {
   return html`<${FormDialog} title=${`Complete ${what}`} button=${isRejected ? "Reject" : "Resolve"} look=${isRejected ? "danger solid" : "main"} onSubmit=${complete} onClose=${onClose}>
     <${Field} title=${isRejected ? "Error message" : "Value"} rows=${5} required autofocus placeholder=${isRejected ? "" : 'JSON, such as true, "text" or null'} value=${text} set=${setText} />
     ${!isRejected && text && parseTree(text) === null && html`<p class="muted">This isn't valid JSON, which most SDKs expect. Strings must be quoted.</p>`}
+    ${!isRejected && !target.startsWith("perdure/promises/") && html`<p class="muted">Only the handler knows which type it expects, and you can't take an answer back.</p>`}
     <p><label class="check"><input type="checkbox" checked=${isRejected} onChange=${() => setRejected(!isRejected)} />Answer with an error</label></p>
   <//>`;
 }
