@@ -2,7 +2,7 @@
 
 The label index hashes a label's name and value together, so it can't be searched by value alone.
 The search therefore tries the value with each name that handlers declare, or that the partition's
-newest failures and invocations have.
+newest failures and invocations have. Text of the form ``name=value`` is also tried as it is.
 """
 
 from collections.abc import Iterable, Iterator
@@ -37,7 +37,7 @@ _OLDEST = sort_key_of_time(0)
 
 
 def find_labels(
-    store: PartitionStore, services: Iterable[Service], value: str, caller: Caller
+    store: PartitionStore, services: Iterable[Service], text: str, caller: Caller
 ) -> Iterator[str]:
     """Yields ``name=value`` for each label of an invocation that ``caller`` may see."""
     names = dict[str, None]()
@@ -45,7 +45,11 @@ def find_labels(
         names[name] = None
         if len(names) == LABEL_NAMES_MAX:
             break
-    for name in names:
+    labels = [(name, text) for name in names]
+    name, equals, value = text.partition("=")
+    if equals:
+        labels.insert(0, (name, value))
+    for name, value in labels:
         criteria = Filter(labels=frozenset({(name, value)}), viewer=limited_viewer(caller))
         sort_keys = sort_keys_of_label(store, (name, value), START_SORT_KEY, _OLDEST)
         if any(map(criteria.admits, _read_rows(store, islice(sort_keys, _EXAMINED_ROWS_MAX)))):

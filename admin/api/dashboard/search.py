@@ -3,7 +3,8 @@
 Search uses direct lookups, and never scans invocations. To find an object, it tries the term as a
 key in each keyed service. To find an idempotent call, it computes the invocation ID that the term
 would produce as an idempotency key for each handler, and looks up those IDs. To find a label, it
-tries the term as the value of each known label name.
+tries the term as the value of each known label name. Labels and targets are also found in the form
+in which they are displayed: ``name=value``, ``Service/key`` and ``Service/key/handler``.
 """
 
 import asyncio
@@ -71,7 +72,8 @@ class Hit(msgspec.Struct, kw_only=True):
 
     `is_exact` is true if the whole name or ID matched. If `kind` is `invocation`, `awakeable` or
     `idempotency-key`, the `invocation` field contains a summary of the matching invocation. If it
-    is `label`, `name` has the form `name=value`.
+    is `label`, `name` has the form `name=value`. A `handler` has a `key` if the term had the form
+    `Service/key/handler`.
     """
 
     kind: Literal[
@@ -91,7 +93,8 @@ class Hits(msgspec.Struct, kw_only=True):
 
     `is_complete` is true if all partition leaders responded. If there are very many resources of
     one kind, the search may miss names that contain the term but don't start with it. A label is
-    found by its exact value, if a handler declares its name or a recent invocation has it.
+    found as `name=value`, or by its exact value if a handler declares its name or a recent
+    invocation has it.
     """
 
     hits: list[Hit]
@@ -221,7 +224,29 @@ def _find_in_partition(context: Context, partition: int, text: str, caller: Call
     hits = _hits(find_in_partition(store_of(context, partition), text, caller), text)
     if partition == partition_of(key_partition_key(text), context.gateway.partition_count):
         hits += _objects(context, context.registry.registry, text, caller)
-    return hits
+    return [*hits, *_targets(context, partition, text, caller)]
+
+
+def _targets(context: Context, partition: int, text: str, caller: Caller) -> Iterator[Hit]:
+    """Yields a partition's matches for ``Service/key`` and ``Service/key/handler``."""
+    name, slash, rest = text.partition("/")
+    service = context.registry.registry.service(name)
+    if not slash or service is None or not service.type.is_keyed:
+        return
+
+    def exists(key: str, handler: str | None) -> bool:
+        return (
+            partition == partition_of(key_partition_key(key), context.gateway.partition_count)
+            and caller.may(Permission.LOOK, name, handler, key)
+            and _is_known(store_of(context, partition), object_group(name, key))
+        )
+
+    # A key can contain slashes, so both forms may match.
+    key, slash, handler = rest.rpartition("/")
+    if slash and handler in service.handlers and exists(key, handler):
+        yield Hit(kind="handler", name=text, is_exact=True, service=name, key=key, handler=handler)
+    if exists(rest, None):
+        yield Hit(kind="object", name=text, is_exact=True, service=name, key=rest)
 
 
 def _labels(context: Context, partition: int, value: str, caller: Caller) -> list[Hit]:

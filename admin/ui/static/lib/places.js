@@ -39,3 +39,10 @@ export const PLACES = {
  */
 export const placeOf = (hit) =>
   hit.invocation ? { icon: "invocations", parts: () => ["invocations", hit.invocation.id] } : PLACES[hit.kind];
+
+/**
+ * Returns the filter for a result that matched `Service/key` or `Service/key/handler`, or null for any other.
+ * @param {Hit} hit @returns {Record<string, string> | null}
+ */
+export const targetFilter = ({ name, service = "", key, handler }) =>
+  key === undefined || key === name ? null : { service, key, ...(handler && { handler }) };

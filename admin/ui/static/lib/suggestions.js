@@ -1,6 +1,7 @@
 // Turns plain text from a search box into filters for invocations.
 
 import { encodeLabel, formatFilter } from "./filters.js";
+import { targetFilter } from "./places.js";
 
 const LABELS_MAX = 3;
 const LABEL = /^[\w.-]+=./;
@@ -11,11 +12,14 @@ const LABEL = /^[\w.-]+=./;
 const suggestion = (filter) => ({ name: formatFilter(filter), filter });
 
 /**
- * Returns a filter for each service, handler and deployment among the results of a search.
+ * Returns a filter for each service, handler, target and deployment among the results of a search.
  * @param {string} text @param {any[]} hits @returns {Suggestion[]}
  */
 export function nameFilters(text, hits) {
-  const found = hits.flatMap(({ kind, name, service, handler, is_exact: isExact }) => {
+  const found = hits.flatMap((hit) => {
+    const { kind, name, service, handler, is_exact: isExact } = hit;
+    const target = targetFilter(hit);
+    if (target) return { ...suggestion(target), isExact };
     if (kind === "handler") return { ...suggestion(text.includes("/") ? { service, handler } : { handler }), isExact };
     return kind === "service" || kind === "deployment" ? { ...suggestion({ [kind]: name }), isExact } : [];
   });

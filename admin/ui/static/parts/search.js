@@ -3,7 +3,7 @@
 import { useEffect, useState } from "../vendor/libraries.js";
 import { encodeLabel } from "../lib/filters.js";
 import { PAGES } from "../lib/pages.js";
-import { placeOf } from "../lib/places.js";
+import { placeOf, targetFilter } from "../lib/places.js";
 import { Status } from "./basics.js";
 import { get } from "./api.js";
 import { Combobox } from "./combobox.js";
@@ -20,29 +20,32 @@ const NEWEST = 6;
 /** Returns the URL of a search result. @param {Hit} hit */
 function addressOf(hit) {
   if (hit.kind === "page") return PAGES.find((page) => page.name === hit.name)?.path || "./";
-  if (hit.filter) return address(["invocations"], hit.filter);
+  const filter = hit.filter ?? (hit.kind === "handler" && targetFilter(hit));
+  if (filter) return address(["invocations"], filter);
   const { parts, query } = placeOf(hit);
   return address(parts(hit), query?.(hit));
 }
 
-/** Returns the newest invocations that match a filter. @param {string} name @param {string} value @param {AbortSignal} abort @returns {Promise<Hit[]>} */
-async function findNewest(name, value, abort) {
-  const { invocations } = await get(`perdure/invocations?order=newest&limit=${NEWEST}&partial=true&${name}=${encodeURIComponent(value)}`, abort);
+/** Returns the newest invocations that match a filter. @param {Record<string, string>} filter @param {AbortSignal} abort @returns {Promise<Hit[]>} */
+async function findNewest(filter, abort) {
+  const { invocations } = await get(`perdure/invocations?order=newest&limit=${NEWEST}&partial=true&${new URLSearchParams(filter)}`, abort);
   return invocations.map((/** @type {any} */ each) => ({ kind: "invocation", name: each.target, invocation: each }));
 }
 
 /**
- * Runs a search. An object key or a label also finds its newest invocations, which are usually what
+ * Runs a search. An object key, a target or a label also finds its newest invocations, which are usually what
  * the user wants. Unless it is an ID or a name, filters for the text follow the results.
  * @param {string} text @param {AbortSignal} abort @returns {Promise<Hit[]>}
  */
 async function find(text, abort) {
-  const [{ hits: all }, newest] = await Promise.all([get(`perdure/find?q=${encodeURIComponent(text)}`, abort), findNewest("key", text, abort)]);
+  const [{ hits: all }, keyed] = await Promise.all([get(`perdure/find?q=${encodeURIComponent(text)}`, abort), findNewest({ key: text }, abort)]);
   /** @type {Hit[]} */
   const hits = all.filter((/** @type {Hit} */ hit) => placeOf(hit)); // A newer node may return unknown kinds.
+  const target = hits.map(targetFilter).find(Boolean);
+  const newest = target ? [...(await findNewest(target, abort)), ...keyed] : keyed;
   const label = hits.find(({ kind }) => kind === "label");
   const shown = new Set([...newest, ...hits].map((hit) => hit.invocation?.id));
-  const labelled = (label ? await findNewest("label", encodeLabel(label.name), abort) : []).filter((hit) => !shown.has(hit.invocation.id));
+  const labelled = (label ? await findNewest({ label: encodeLabel(label.name) }, abort) : []).filter((hit) => !shown.has(hit.invocation.id));
   const pages = PAGES.filter((page) => page.name.toLowerCase().startsWith(text.toLowerCase())).map((page) => ({ kind: "page", name: page.name }));
   const manual = hits.filter((/** @type {Hit} */ { kind }) => kind === "error-code").map((/** @type {Hit} */ { name }) => ({ kind: "manual", name }));
   const isFound = hits.some((/** @type {any} */ hit) => hit.is_exact && !["object", "idempotency-key", "label"].includes(hit.kind));
