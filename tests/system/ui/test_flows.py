@@ -487,6 +487,7 @@ def test_stream_is_shown_while_it_is_written(visitor: Visitor, running: RunningS
     answer = running.shop.send("Assistant/answer/send", "Is it there?")
     page = visitor.open(f"invocations/{answer}")
     stream = page.get_by_role("region", name="Stream")
+    stream.get_by_role("checkbox", name="Join as text").check()
     stream.get_by_text("You ask: Is it there?").wait_for()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
     stream.get_by_text("It is on its way.").wait_for()

@@ -20,7 +20,7 @@ def test_subscription_says_what_its_worker_lacks(visitor: Visitor, running: Runn
     row = page.get_by_role("table", name="Streams").get_by_role("row").filter(has_text="feed/1")
     assert row.get_by_role("cell").last.text_content() == "2"
     row.get_by_role("link").click()
-    page.locator("pre", has_text="onetwo").wait_for()
+    page.locator("pre", has_text='"one" "two"').wait_for()
     page.go_back()
     page.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()

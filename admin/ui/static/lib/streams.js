@@ -1,8 +1,8 @@
 // Accumulates the messages or text received from a stream.
 
-/** @typedef {{ kind: "messages", items: any[] } | { kind: "text", text: string }} Content */
+import { parseTree, written } from "./json-text.js";
 
-const KEPT = 2000;
+/** @typedef {{ kind: "messages", items: string[] } | { kind: "text", text: string }} Content  Each item is a message's JSON text. */
 
 /** @param {string} type  The stream's content type. @returns {Content | null} Null for binary streams, which aren't displayed. */
 export function emptyContent(type) {
@@ -15,7 +15,10 @@ export function emptyContent(type) {
  * @param {Content} content @param {string} data @returns {Content}
  */
 export function added(content, data) {
-  return content.kind === "text" ? { ...content, text: content.text + data } : { ...content, items: [...content.items, ...JSON.parse(data)] };
+  if (content.kind === "text") return { ...content, text: content.text + data };
+  const batch = parseTree(data);
+  const messages = batch && "entries" in batch ? batch.entries.map(({ node }) => written(node)) : [data];
+  return { ...content, items: [...content.items, ...messages] };
 }
 
 /**
@@ -27,13 +30,15 @@ export function rewound(content, length) {
   return { ...content, text: new TextDecoder().decode(new TextEncoder().encode(content.text).slice(0, length)) };
 }
 
+/** Whether the messages are all strings, and so may be the tokens of one text. @param {Content} content */
+export const isJoinable = (content) => content.kind === "messages" && content.items.length > 1 && content.items.every((item) => item.startsWith('"'));
+
 /**
- * Formats the content for display. Only the latest messages are shown, one per line unless they are
- * all strings.
- * @param {Content} content @returns {string}
+ * Formats the content for display, with one message per line unless they are joined.
+ * @param {Content} content @param {{ from?: number, isJoined?: boolean }} [options]  `from` is the index of the first message.
  */
-export function textOf(content) {
+export function textOf(content, { from = 0, isJoined = false } = {}) {
   if (content.kind === "text") return content.text;
-  const shown = content.items.slice(-KEPT);
-  return shown.every((item) => typeof item === "string") ? shown.join("") : shown.map((item) => JSON.stringify(item)).join("\n");
+  const shown = content.items.slice(from);
+  return isJoined ? shown.map((item) => JSON.parse(item)).join("") : shown.join("\n");
 }
