@@ -14,3 +14,14 @@ export function compare(left, right) {
   });
   return { pairs, first: pairs.findIndex(({ isSame }) => !isSame) };
 }
+
+/**
+ * Summarizes a comparison.
+ * @param {{ target: string, status: string, journal: any[] }[]} invocations @param {number} first  As returned by `compare`.
+ */
+export function conclusion(invocations, first) {
+  const empty = invocations.find(({ journal }) => journal.length === 0);
+  if (empty) return empty.status === "completed" ? `The steps of ${empty.target} are no longer stored` : `${empty.target} hasn't started yet`;
+  if (first >= 0) return `The first difference is at step ${first + 1}`;
+  return invocations.every(({ status }) => status === "completed") ? "Both ran the same steps" : "Both have run the same steps so far";
+}

@@ -3,10 +3,11 @@
 import { useState } from "../vendor/libraries.js";
 import { counted } from "../lib/sizes.js";
 import { get, path, request } from "./api.js";
-import { Dialog } from "./dialog.js";
+import { download } from "./download.js";
+import { FormDialog } from "./forms.js";
 import { html } from "./html.js";
+import { readWithJournal } from "./journal.js";
 
-const PAGE = 500;
 const FRAME_HEADER_BYTES = 8; // type, flags and, at offset 4, the length of the payload
 const CHUNK_BYTES = 3 * 8192; // Small enough to spread as arguments, and needs no base64 padding.
 
@@ -45,25 +46,19 @@ async function readReplay(id, run) {
  * @param {string} id @param {boolean} hasValues @param {(count: number) => void} onRead
  */
 async function read(id, hasValues, onRead) {
-  const first = await get(path`perdure/invocations/${id}?limit=${PAGE}`);
-  const journal = [...first.journal];
-  for (let next = first.next_from; next !== undefined; ) {
-    const page = await get(path`perdure/invocations/${id}?limit=${PAGE}&from=${next}`);
-    journal.push(...page.journal);
-    next = page.next_from;
-  }
+  const invocation = await readWithJournal(id);
+  const { journal } = invocation;
   if (hasValues) {
     for (const [index, entry] of journal.entries()) {
       journal[index] = await get(path`perdure/invocations/${id}/journal/${entry.index}`);
       onRead(index + 1);
     }
   }
-  const { next_from: _, ...rest } = first;
   const times = await get(path`perdure/invocations/${id}/times`).catch(() => null);
   const why = await get(path`perdure/invocations/${id}/why`).catch(() => undefined);
   // The file is still useful without a replay, and `perdure debug` reports the reason.
-  const replay = hasValues ? await readReplay(id, first.run_number).catch((error) => ({ error: error.message })) : undefined;
-  return { ...rest, journal, times, why, saved_at: new Date().toISOString(), replay };
+  const replay = hasValues ? await readReplay(id, invocation.run_number).catch((error) => ({ error: error.message })) : undefined;
+  return { ...invocation, times, why, saved_at: new Date().toISOString(), replay };
 }
 
 /** @param {{ id: string, onClose: () => void }} props */
@@ -71,29 +66,15 @@ export function Export({ id, onClose }) {
   const [hasValues, setValues] = useState(false);
   const [progress, setProgress] = useState("");
 
-  /** @param {Event} event */
-  async function save(event) {
-    event.preventDefault();
+  async function save() {
     setProgress("Loading …");
-    try {
-      const found = await read(id, hasValues, (count) => setProgress(counted(count, "entry", "entries")));
-      const link = document.createElement("a");
-      link.href = URL.createObjectURL(new Blob([JSON.stringify(found, null, 2)], { type: "application/json" }));
-      link.download = `${id}.json`;
-      link.click();
-      setTimeout(() => URL.revokeObjectURL(link.href), PAGE);
-      onClose();
-    } catch (error) {
-      setProgress(/** @type {Error} */ (error).message);
-    }
+    const found = await read(id, hasValues, (count) => setProgress(counted(count, "entry", "entries"))).finally(() => setProgress(""));
+    download(`${id}.json`, "application/json", JSON.stringify(found, null, 2));
   }
 
-  return html`<${Dialog} title="Export invocation" onClose=${onClose}>
-    <form onSubmit=${save}>
-      <p>Download the invocation, its steps and its failures as JSON, for example to attach to a ticket. With inputs and results, <code>perdure debug</code> can replay the file.</p>
-      <label class="check"><input type="checkbox" checked=${hasValues} onChange=${(/** @type {any} */ event) => setValues(event.target.checked)} />Include inputs and results (may contain sensitive data)</label>
-      <p class="muted" role="status">${progress}</p>
-      <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="submit" class="main">Export</button></div>
-    </form>
+  return html`<${FormDialog} title="Export invocation" button="Export" onSubmit=${save} onClose=${onClose}>
+    <p>Download the invocation, its steps and its failures as JSON, for example to attach to a ticket. With inputs and results, <code>perdure debug</code> can replay the file.</p>
+    <label class="check"><input type="checkbox" checked=${hasValues} onChange=${(/** @type {any} */ event) => setValues(event.target.checked)} />Include inputs and results (may contain sensitive data)</label>
+    <p class="muted" role="status">${progress}</p>
   <//>`;
 }

@@ -21,6 +21,12 @@ async function between(id, from, to, abort) {
   return found;
 }
 
+/** Fetches an invocation with its entire journal. @param {string} id @param {AbortSignal} [abort] */
+export async function readWithJournal(id, abort) {
+  const { next_from: next, ...invocation } = await get(path`perdure/invocations/${id}?limit=${PAGE}`, abort);
+  return { ...invocation, journal: [...invocation.journal, ...(await between(id, next, Infinity, abort))] };
+}
+
 /**
  * Accumulates journal entries, so that older ones stay loaded as the invocation progresses.
  * @param {any} invocation  Must include the newest journal entries.

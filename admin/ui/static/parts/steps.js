@@ -190,7 +190,7 @@ function Row({ step, timeline }) {
           <${StepMarks} step=${step} timeline=${timeline} /></span>
       </td>
       <td class="end number"><${At} at=${began} /></td>
-      <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : durationOf(step))}</td>
+      <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} to=${invocation.saved_at} />` : durationOf(step))}</td>
     </tr>
     <${ChildState} invocation=${invocation} step=${step} />
     ${command && !isOpen && html`<${CallRow} command=${command} isFolded=${Boolean(step.count)} />`}
