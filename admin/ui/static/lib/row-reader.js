@@ -2,13 +2,17 @@
 
 const ROWS = '"rows":[';
 
+const MAY_BE_ALTERED = /(":|[,[])-?(\d+[.eE]|\d{16})/;
+
 /**
- * Parses JSON, keeping integers as strings if JavaScript would round them.
+ * Parses JSON. A number that JavaScript would alter, such as 9007199254740993 or 1.10, becomes a
+ * raw value, which `JSON.stringify` writes unchanged.
  * @param {string} text @returns {Record<string, any>}
  */
 const parsed = (text) =>
-  /\d{16}/.test(text)
-    ? JSON.parse(text, (_, value, /** @type {any} */ ...[context]) => (Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source ?? value : value))
+  MAY_BE_ALTERED.test(text)
+    ? JSON.parse(text, (_, value, /** @type {any} */ ...[context]) =>
+      (typeof value === "number" && context && context.source !== String(value) ? /** @type {any} */ (JSON).rawJSON(context.source) : value))
     : JSON.parse(text);
 
 /**

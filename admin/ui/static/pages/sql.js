@@ -3,11 +3,12 @@
 import { useEffect, useRef, useState } from "../vendor/libraries.js";
 import { rowReader } from "../lib/row-reader.js";
 import { counted, grouped } from "../lib/sizes.js";
-import { chart, csv, pageOf, text } from "../lib/tables.js";
+import { chart, csv, headingOf, isNumber, json, pageOf, text } from "../lib/tables.js";
 import { duration } from "../lib/times.js";
 import { ApiError, send, stream } from "../parts/api.js";
 import { Copy, Heading } from "../parts/basics.js";
 import { Bars, Line } from "../parts/charts.js";
+import { download } from "../parts/download.js";
 import { html } from "../parts/html.js";
 import { address, change, place } from "../parts/place.js";
 import { choose, settings } from "../parts/settings.js";
@@ -18,9 +19,12 @@ const SHOWN = 1000;
 const ROWS_MAX = 100_000;
 const COLUMNS = `select table_name as "table", column_name as "column" from information_schema.columns where table_schema = 'public' order by ordinal_position`;
 const REMEMBERED = 20;
+// Without it, Excel reads a CSV file in a legacy encoding.
+const BYTE_ORDER_MARK = "\ufeff";
 const NOT_INSTALLED = "SQL0003";
 const RECIPES = [
   ["Retrying invocations and their errors", "select id, target, retry_count, next_retry_at, last_failure from sys_invocation where status = 'backing-off' limit 100"],
+  ["Failures and cancellations by handler", "select target_service_name as service, target_handler_name as handler, count(*) as failures, max(completed_at) as last_failed_at from sys_invocation where completion_result = 'failure' group by 1, 2 order by 3 desc"],
   ["Invocations by status", "select status, count(*) as count from sys_invocation group by 1 order by 2 desc"],
   ["Calls per minute in the last hour", "select date_bin(interval '1 minute', created_at) as minute, count(*) as calls from sys_invocation where created_at > now() - interval '1 hour' group by 1 order by 1"],
   ["Longest queues", "select service_name, service_key, count(*) as waiting from sys_inbox group by 1, 2 order by 3 desc limit 10"],
@@ -51,6 +55,7 @@ export default function Sql() {
     running.current = abort;
     setRunning(true);
     setError(null);
+    setResult(null);
     change({ q: statement }, { replace: true });
     const began = performance.now();
     const read = rowReader();
@@ -131,19 +136,20 @@ export default function Sql() {
 function Found({ of }) {
   const { columns, rows, ms, end } = of;
   const [shown, show] = useState(SHOWN);
+  const visibleRows = { columns, rows: rows.slice(0, shown) };
   const drawn = end === "all" ? chart(of) : null;
   return html`<section aria-labelledby="result">
     <header class="section-head">
       <h2 id="result">${counted(rows.length, "row")}${ENDS[end] && `, ${ENDS[end]}`}</h2><span class="muted">${duration(ms)}</span><span class="space"></span>
-      <span class="muted">CSV</span><${Copy} text=${() => csv(of)} what="as CSV" />
-      <span class="muted">JSON</span><${Copy} text=${() => JSON.stringify(rows, null, 2)} what="as JSON" />
+      <span><button type="button" class="link" onClick=${() => download("result.csv", "text/csv", BYTE_ORDER_MARK + csv(of))}>Download CSV</button> <${Copy} text=${() => csv(of)} what="as CSV" /></span>
+      <span><button type="button" class="link" onClick=${() => download("result.json", "application/json", json(of))}>Download JSON</button> <${Copy} text=${() => json(of)} what="as JSON" /></span>
     </header>
     ${drawn && html`<div class="drawn">${drawn.kind === "line"
       ? html`<${Line} values=${drawn.points.map(({ value }) => value)} label=${`${drawn.value} by ${drawn.label}`} height=${120} />`
       : html`<${Bars} points=${drawn.points.slice(0, 20)} />`}</div>`}
     <div class="scroll" tabindex="0" role="region" aria-label="Rows"><table class="rows result">
-      <thead><tr>${columns.map((name) => html`<th>${name}</th>`)}</tr></thead>
-      <tbody>${rows.slice(0, shown).map((row) => html`<tr>${columns.map((name) => html`<td><${Cell} row=${row} name=${name} /></td>`)}</tr>`)}</tbody>
+      <thead><tr>${columns.map((name) => html`<th>${headingOf(visibleRows, name)}</th>`)}</tr></thead>
+      <tbody>${visibleRows.rows.map((row) => html`<tr>${columns.map((name) => html`<td><${Cell} row=${row} name=${name} /></td>`)}</tr>`)}</tbody>
     </table></div>
     ${rows.length > shown && html`<p class="older"><button type="button" onClick=${() => show(shown + SHOWN)}>Show more</button>
       <span class="muted">Showing the first ${grouped(shown)} rows. CSV and JSON exports include all rows.</span></p>`}
@@ -154,6 +160,6 @@ function Found({ of }) {
 function Cell({ row, name }) {
   const shown = text(row[name]);
   const page = pageOf(row, name);
-  if (!page) return typeof row[name] === "number" ? html`<span class="number">${shown}</span>` : shown;
+  if (!page) return isNumber(row[name]) ? html`<span class="number">${shown}</span>` : shown;
   return html`<a href=${address(page.parts, page.query)}>${shown.startsWith("inv_") ? html`<code title=${shown}>${shown.slice(0, 14)}…</code>` : shown || "“”"}</a>`;
 }

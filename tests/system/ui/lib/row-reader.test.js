@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { rowReader } from "../../../../admin/ui/static/lib/row-reader.js";
 
 const TEXT = String.raw`{"columns":["a","\"rows\":[","c"],"rows":[{"a":"}{\\","c":1},{"a":"\"]"},{},{"a":[{"b":2}],"c":9007199254740993}]}`;
-const ROWS = [{ a: "}{\\", c: 1 }, { a: '"]' }, {}, { a: [{ b: 2 }], c: "9007199254740993" }];
+const ROWS = [{ a: "}{\\", c: 1 }, { a: '"]' }, {}, { a: [{ b: 2 }], c: JSON.rawJSON("9007199254740993") }];
 
 test("rows are the same however their text is cut", () => {
   for (let size = 1; size <= TEXT.length; size += 1) {
