@@ -4,6 +4,7 @@ import { range } from "./times.js";
 
 /** Maps filter keywords to admin API parameters. `not` is used if the term starts with a minus. */
 const WORDS = {
+  status: { is: "status" },
   service: { is: "service", not: "not_service" },
   handler: { is: "handler", not: "not_handler" },
   key: { is: "key" },
@@ -46,7 +47,7 @@ export function parseFilter(text) {
   for (const [whole, minus, name, quoted, plain] of text.matchAll(/(-?)([a-z]+):(?:"((?:[^"\\]|\\.)*)"|(\S*))|\S+/g)) {
     const word = WORDS[/** @type {keyof typeof WORDS} */ (name)];
     const parameter = word && (minus ? /** @type {any} */ (word).not : word.is);
-    const value = quoted === undefined ? plain : quoted.replace(/\\(.)/g, "$1");
+    const value = quoted === undefined ? plain : quoted.replace(/\\(.)/g, (_, escaped) => (escaped === "n" ? "\n" : escaped));
     const former = found.parameters[parameter];
     const isLabel = parameter === "label";
     if (!parameter || (!value && quoted === undefined) || (former !== undefined && !minus && !isLabel) || CHECKS[parameter]?.(value) === false) found.wrong.push(whole);
@@ -86,11 +87,11 @@ export function formatFilter(parameters) {
 export const describeFilter = (parameters) =>
   Object.entries(parameters).map(([name, value]) => formatFilter({ [name]: value }) || `${name}:${quote(value)}`).join(" ");
 
-/** @param {string} value */
-const quote = (value) => (/^[^\s"]+$/.test(value) ? value : `"${value.replace(/["\\]/g, "\\$&")}"`);
+/** Line feeds are escaped too, because a text field drops them. @param {string} value */
+const quote = (value) => (/^[^\s"]+$/.test(value) ? value : `"${value.replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n")}"`);
 
 const ENDINGS = ["succeeded", "failed", "cancelled", "killed"];
-const COMPLETIONS_MAX = 13;
+const COMPLETIONS_MAX = 14;
 
 /** @typedef {{ services: { name: string, handlers: { name: string }[] }[], deployments: { id: string }[] }} Registered */
 
@@ -105,6 +106,7 @@ export function completions(text, { services, deployments }) {
   const { service } = parseFilter(before).parameters;
   /** @type {Record<string, string[]>} */
   const values = {
+    status: ["scheduled", "pending", "ready", "running", "failing", "suspended", "paused", "completed"],
     service: services.map((each) => each.name),
     handler: services.filter((each) => !service || each.name === service).flatMap((each) => each.handlers.map((handler) => handler.name)),
     deployment: deployments.map(({ id }) => id),

@@ -21,6 +21,9 @@ export function duration(ms) {
   return units(ms, DAY, ms < 2 * DAY ? "day" : "days", HOUR, "h");
 }
 
+/** Adds one millisecond to an ISO timestamp. @param {string} at */
+export const after1ms = (at) => new Date(Date.parse(at) + 1).toISOString();
+
 const UNITS = { ms: 1, s: SECOND, m: MINUTE, h: HOUR, d: DAY };
 
 /**

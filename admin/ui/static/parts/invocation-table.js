@@ -9,7 +9,6 @@ import { InputPreview, usePreviews } from "./input-preview.js";
 import { address } from "./place.js";
 import { Sentence } from "./sentence.js";
 import { may } from "./session.js";
-import { settings } from "./settings.js";
 
 const LABELS_SHOWN = 4;
 
@@ -52,30 +51,32 @@ function Why({ of }) {
   return html`${blocker && html`<strong class="bad">held up by a ${blocker} call: </strong>`}<${Sentence} text=${short} isShort=${true} />`;
 }
 
+/** @typedef {{ columns: string[], widths: Record<string, number>, onResize: import("./column-width.js").OnResize }} Layout */
+
 /**
  * A column header.
- * @param {{ name: string, title: string, look: string, isAdjustable: boolean }} props
+ * @param {{ name: string, title: string, look: string, layout?: Layout }} props
  */
-function Head({ name, title, look, isAdjustable }) {
-  const width = isAdjustable ? settings.value.widths[name] : undefined;
-  return html`<th class=${look} style=${{ width: width && `${width}px` }}>${title}${isAdjustable && html`<${WidthHandle} name=${name} title=${title} />`}</th>`;
+function Head({ name, title, look, layout }) {
+  const width = layout?.widths[name];
+  return html`<th class=${look} style=${{ width: width && `${width}px` }}>${title}${layout && html`<${WidthHandle} name=${name} title=${title} width=${width} onResize=${layout.onResize} />`}</th>`;
 }
 
-/** @param {{ rows: any[], label: string, columns?: string[], isAdjustable?: boolean, chosen?: Set<string>, onChoose?: (id: string, isChosen: boolean) => void }} props
- *   `columns` lists the optional columns to show. `isAdjustable` makes the columns resizable. */
-export function InvocationTable({ rows, label, columns = [], isAdjustable = false, chosen, onChoose }) {
-  const added = COLUMNS.filter(({ name }) => columns.includes(name));
-  const widths = isAdjustable ? settings.value.widths : {};
+/** @param {{ rows: any[], label: string, layout?: Layout, chosen?: Set<string>, onChoose?: (id: string, isChosen: boolean) => void }} props
+ *   `layout` adds optional columns, and makes the columns resizable. */
+export function InvocationTable({ rows, label, layout, chosen, onChoose }) {
+  const added = COLUMNS.filter(({ name }) => layout?.columns.includes(name));
+  const widths = layout?.widths ?? {};
   const hasInputs = may("payloads");
   const previewOf = usePreviews(hasInputs ? rows : []);
   return html`<table class=${`rows invocations${added.length ? " more-columns" : ""}`} data-rows aria-label=${label}>
     <thead><tr>
       ${onChoose && html`<th class="choose"><span class="hidden">Select</span></th>`}
-      <${Head} name="status" title="Status" look="status-column" isAdjustable=${isAdjustable} />
-      <${Head} name="target" title="Invocation" look="target-column" isAdjustable=${isAdjustable} />
-      ${hasInputs && html`<${Head} name="input" title="Input" look="input-column" isAdjustable=${isAdjustable} />`}
+      <${Head} name="status" title="Status" look="status-column" layout=${layout} />
+      <${Head} name="target" title="Invocation" look="target-column" layout=${layout} />
+      ${hasInputs && html`<${Head} name="input" title="Input" look="input-column" layout=${layout} />`}
       <th class="why-column">Reason</th>
-      ${added.map(({ name, title, isNumber }) => html`<${Head} key=${name} name=${name} title=${title} look=${isNumber ? "wide end" : "wide"} isAdjustable=${isAdjustable} />`)}
+      ${added.map(({ name, title, isNumber }) => html`<${Head} key=${name} name=${name} title=${title} look=${isNumber ? "wide end" : "wide"} layout=${layout} />`)}
       <th class="end">Age</th>
     </tr></thead>
     <tbody>
