@@ -46,10 +46,10 @@ export default function Node({ parts }) {
     <header class="subject">
       <p class="subject-line muted"><a href="cluster">Cluster</a>${node.is_controller && !cluster.is_single_node && html`<span class="tag">controller</span>`}</p>
       <${Heading} title=${`${name} ${node.state}`}>${name} ${verdict(node)}<//>
-      ${!cluster.is_single_node && may("cluster") && html`<div class="actions">${isDrained
-        ? html`<${Act} title="Undrain" look="main" method="PATCH" target=${path`perdure/nodes/${name}/undrain`} onDone=${data.reload} />`
-        : html`<${Act} title="Drain" method="PATCH" target=${path`perdure/nodes/${name}/drain`} onDone=${data.reload}
-            question="The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time." />`}</div>`}
+      ${!cluster.is_single_node && may("cluster") && html`<div class="actions">
+        <${Act} title="Drain" applies=${!isDrained} method="PATCH" target=${path`perdure/nodes/${name}/drain`} onDone=${data.reload}
+          question="The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time." />
+        <${Act} title="Undrain" look="main" applies=${isDrained} method="PATCH" target=${path`perdure/nodes/${name}/undrain`} onDone=${data.reload} /></div>`}
     </header>
     <${Problems} of=${problems} />
     <div class="columns">

@@ -29,9 +29,9 @@ export default function Partition({ parts }) {
       <${Heading} title=${title}>${title} ${found.leader ? html`is led by ${node(found.leader)}` : "has no leader"}<//>
       ${found.waits_because && html`<p class="lead">${found.waits_because}${found.waits_for?.length > 0 && ` Waiting for ${found.waits_for.join(", ")}.`}</p>`}
       ${found.broken_because && html`<p class="message bad" role="alert">${found.broken_because}</p>`}
-      ${canChange && html`<div class="actions">${found.is_frozen
-        ? html`<${Act} title="Unfreeze" method="PATCH" target=${`${target}/unfreeze`} onDone=${data.reload} />`
-        : html`<${Act} title="Freeze" method="PATCH" target=${`${target}/freeze`} onDone=${data.reload} />`}
+      ${canChange && html`<div class="actions">
+        <${Act} title="Freeze" applies=${!found.is_frozen} method="PATCH" target=${`${target}/freeze`} onDone=${data.reload} />
+        <${Act} title="Unfreeze" applies=${Boolean(found.is_frozen)} method="PATCH" target=${`${target}/unfreeze`} onDone=${data.reload} />
         ${found.pinned && html`<${Act} title="Clear preferred leader" method="PATCH" target=${`${target}/unpin`} onDone=${data.reload} />`}
         <span class="muted">${found.pinned ? `${found.pinned} leads this partition whenever it can.` : found.is_frozen ? "Rebalancing won't move this partition's leader." : "Freeze a partition to exclude it from leader rebalancing."}</span></div>`}
     </header>

@@ -5,6 +5,7 @@ import { curl, exampleInput, freshKey, programs } from "../lib/schemas.js";
 import { duration } from "../lib/times.js";
 import { path, request, useData } from "./api.js";
 import { Copy } from "./basics.js";
+import { useAttempt } from "./forms.js";
 import { html } from "./html.js";
 import { Payload } from "./payload.js";
 import { address, place } from "./place.js";
@@ -33,8 +34,7 @@ export function Playground({ service, handler, onCalled }) {
   const [idempotency, setIdempotency] = useState(freshKey);
   const [delay, setDelay] = useState("");
   const [answer, setAnswer] = useState(/** @type {Answer | null} */ (null));
-  const [error, setError] = useState("");
-  const [isBusy, setBusy] = useState(false);
+  const { isBusy, error, attempt } = useAttempt("Call handler");
   const version = useData("version", { every: 0 });
   // Prefill from an earlier invocation's input if the URL specifies one.
   const earlier = place.value.query.get("from");
@@ -60,8 +60,6 @@ export function Playground({ service, handler, onCalled }) {
 
   /** @param {boolean} isSent */
   async function call(isSent) {
-    setBusy(true);
-    setError("");
     setAnswer(null);
     if (body !== sample || name in settings.value.inputs) remember(name, body);
     const began = performance.now();
@@ -74,17 +72,15 @@ export function Playground({ service, handler, onCalled }) {
       const sent = isSent && response.ok ? JSON.parse(text).invocationId : null;
       setAnswer({ status: response.status, text, ms: performance.now() - began, invocation: sent ?? response.headers.get(INVOCATION_HEADER) });
       setIdempotency(freshKey());
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
+    } finally {
+      onCalled();
     }
-    setBusy(false);
-    onCalled();
   }
 
   /** @param {Event} event */
   function submit(event) {
     event.preventDefault();
-    call(delay !== "");
+    attempt(() => call(delay !== ""));
   }
 
   const field = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value);
@@ -104,13 +100,13 @@ export function Playground({ service, handler, onCalled }) {
         ${scope && html`<label class="field">Limit key<input type="text" value=${limitKey} onInput=${field(setLimitKey)} /></label>`}
       </div></details>
       <div class="actions">
-        <button type="submit" class="main" disabled=${isBusy}>${isBusy ? "Waiting …" : delay ? "Schedule" : "Call and wait"}</button>
-        ${!delay && html`<button type="button" disabled=${isBusy} onClick=${() => call(true)}>Send</button>`}
+        <button type="submit" class="main" aria-disabled=${isBusy}>${isBusy ? "Waiting …" : delay ? "Schedule" : "Call and wait"}</button>
+        ${!delay && html`<button type="button" aria-disabled=${isBusy} onClick=${() => attempt(() => call(true))}>Send</button>`}
         <span class="space"></span>
         ${codes.map(([name, code]) => html`<span class="muted">${name}<${Copy} text=${code} what=${`as ${name}`} /></span>`)}
       </div>
     </form>
-    ${error && html`<p class="message bad" role="alert">${error}</p>`}
+    ${error && html`<p class="message bad" role="alert">${error.message}</p>`}
     ${answer && html`<div class="answer" role="status">
       <p><span class=${answer.status < 300 ? "tag good" : "tag bad"}>${answer.status}</span> after ${duration(answer.ms)}
         ${answer.invocation && html` <a href=${address(["invocations", answer.invocation])}>View invocation</a>`}</p>

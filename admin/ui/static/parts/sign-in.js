@@ -3,6 +3,7 @@
 import { useEffect, useState } from "../vendor/libraries.js";
 import { ApiError, send, useData } from "./api.js";
 import { Heading } from "./basics.js";
+import { useAttempt } from "./forms.js";
 import { html } from "./html.js";
 import { claim } from "./settings.js";
 
@@ -20,22 +21,19 @@ function takeBrought() {
 /** @param {{ isRequired: boolean }} props  `isRequired` is false if authentication is optional or the browser already has a session. */
 export function SignIn({ isRequired }) {
   const [key, setKey] = useState("");
-  const [error, setError] = useState("");
+  const [refusal, setRefusal] = useState("");
+  const { isBusy, error, attempt } = useAttempt("Sign in");
   const { issuers = [] } = useData("perdure/sign-in", { every: 0 }).value ?? {};
 
   /** @param {string} issuer */
-  async function leave(issuer) {
-    try {
-      const { url } = await send("POST", "perdure/sign-in", { issuer, page: location.href });
-      location.assign(url);
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
-    }
-  }
+  const leave = (issuer) => attempt(async () => location.assign((await send("POST", "perdure/sign-in", { issuer, page: location.href })).url));
+
+  /** @param {string} key */
+  const signIn = (key) => attempt(() => send("POST", "perdure/session", { key }).then(() => location.reload()));
 
   useEffect(() => {
     const { key, refusal } = takeBrought();
-    if (refusal) setError(refusal);
+    if (refusal) setRefusal(refusal);
     if (key) signIn(key);
   }, []);
 
@@ -45,24 +43,14 @@ export function SignIn({ isRequired }) {
     signIn(key);
   }
 
-  /** @param {string} key */
-  async function signIn(key) {
-    try {
-      await send("POST", "perdure/session", { key });
-      location.reload();
-    } catch (problem) {
-      setError(/** @type {Error} */ (problem).message);
-    }
-  }
-
   return html`<${Heading} title="Sign in">Sign in with an API key<//>
     <form class="form" onSubmit=${submit}>
       <label class="field">API key
         <input type="password" required autofocus autocomplete="current-password" placeholder="pdk_…" value=${key}
           onInput=${(/** @type {any} */ event) => setKey(event.target.value)} />
       </label>
-      ${error && html`<p class="message bad" role="alert">${error}</p>`}
-      <button type="submit" class="main">Sign in</button>
+      ${(error || refusal) && html`<p class="message bad" role="alert">${error?.message ?? refusal}</p>`}
+      <button type="submit" class="main" aria-disabled=${isBusy}>Sign in</button>
       ${issuers.map((/** @type {string} */ issuer) => html`<button type="button" onClick=${() => leave(issuer)}>Sign in with ${issuer}</button>`)}
       ${!isRequired && html`<a href=${location.pathname + location.search}>Continue without signing in</a>`}
       <p class="muted">To create a key, run <code>perdure auth create NAME --role operator</code> on the node's machine.</p>
