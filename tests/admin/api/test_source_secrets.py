@@ -83,3 +83,13 @@ def test_restored_subscription_asks_for_each_secret(tmp_path: Path, monkeypatch,
         listed = node.admin("GET", "/subscriptions").json()["subscriptions"]
         assert [each["id"] for each in listed] == [id]
     assert not files_with("SECRET", tmp_path)
+
+
+def test_new_database_does_not_replace_one_of_the_same_name(server: RunningNode) -> None:
+    path = "/perdure/databases/taken"
+    for dbname, status in (("first", 200), ("second", 409)):
+        body = {"properties": {"dbname": dbname}}
+        assert server.admin("PUT", f"{path}?if_absent=true", body).status == status
+    (found,) = server.admin("GET", "/perdure/databases").json()["databases"]
+    assert found["properties"] == {"dbname": "first"}
+    server.admin("DELETE", path)

@@ -101,6 +101,7 @@ class Visitor:
         self._contexts = contexts
         self._pages: list[Page] = []
         self.faults: list[str] = []
+        self.allows_failed_requests = False
 
     def open(self, path: str, width: int = 1280, theme: Any = "light") -> "Page":
         """Opens a page of the UI and waits for its heading."""
@@ -127,6 +128,8 @@ class Visitor:
         assert self.faults == []
 
     def _on_console(self, path: str, line: Any) -> None:
+        if self.allows_failed_requests and line.text.startswith("Failed to load resource"):
+            return
         if line.type in ("error", "warning"):
             self.faults.append(f"{path}: {line.text} {line.location.get('url', '')}")
 

@@ -185,6 +185,7 @@ def test_silent_network_ends_in_an_error_after_the_dialog_has_closed(
     id = running.shop.send("Billing/remind/send")
     page = visitor.open(f"invocations/{id}")
     page.get_by_role("button", name="Kill").click()
+    visitor.allows_failed_requests = True
     page.clock.install()
     page.route("**/kill?*", lambda route: None)
     page.route("**/health", lambda route: route.abort())
@@ -194,4 +195,3 @@ def test_silent_network_ends_in_an_error_after_the_dialog_has_closed(
     page.get_by_role("dialog").wait_for(state="detached")
     page.clock.run_for(5000)
     page.get_by_role("alert").get_by_text("the outcome is unknown").wait_for()
-    visitor.faults[:] = [each for each in visitor.faults if "net::ERR_FAILED" not in each]
