@@ -30,7 +30,7 @@ def retry(visitor: Visitor, text: str, count: int) -> None:
     row.get_by_role("button", name="Start over").click()
     page.get_by_text(f"{count} will start over.").wait_for()
     page.locator("dialog button[type=submit]").click()
-    page.get_by_role("heading", name="done").wait_for()
+    page.get_by_role("table", name="Outcomes").wait_for()
 
 
 def test_links_lead_from_the_overview_to_a_successful_retry(
