@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 from tests.support.renamed_arguments import (
     RENAME,
-    Account,
     OldAccount,
+    SavingsAccount,
     accounts,
     clean_up,
     extended,
@@ -29,7 +29,7 @@ KEY = AesGcmCodec({"k": bytes(32)})
 
 @pytest.fixture(params=[None, KEY], ids=["plain", "encrypted"])
 def client(request, durable):
-    durable.serve(App(accounts, Account, codec=request.param))
+    durable.serve(App(accounts, SavingsAccount, codec=request.param))
     return durable.client
 
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from perdure import Service, TerminalError
+from perdure import Schedule, Service, TerminalError
 
 reports = Service("OverriddenReports")
 NAME = "OverriddenReports/run"
 
 
-@reports.handler(schedule="0 2 * * *")
+@reports.handler(schedule=Schedule("0 2 * * *", zone="UTC"))
 async def run() -> None: ...
 
 

@@ -24,7 +24,7 @@ async def extended(days: int, dry_run: bool = False) -> str: ...
 async def lone(dry_run: bool = False) -> str: ...
 
 
-class OldAccount(Object, name="Account", elsewhere=True):
+class OldAccount(Object, name="SavingsAccount", elsewhere=True):
     @handler
     async def close(self, days: int, dry_run: bool) -> str: ...
 
@@ -58,7 +58,7 @@ async def new_lone(preview: bool = False) -> str:
     return f"preview={preview}"
 
 
-class Account(Object):
+class SavingsAccount(Object):
     @handler
     async def close(self, days: int, preview: bool = False) -> str:
         return "listed" if preview else "deleted"

@@ -236,7 +236,7 @@ def test_row_waits_for_its_host(servers, tmp_path):
 
 
 def test_renamed_argument_is_not_dropped(durable, db):
-    durable.serve(renamed.Account)
+    durable.serve(renamed.SavingsAccount)
     outbox.send(db, renamed.OldAccount("a").close, 90, dry_run=True)
     db.commit()
     durable.advance()
