@@ -82,7 +82,7 @@ export const JOB_ACTIONS = {
 };
 
 /** Whether an action repeats or destroys work, and so must never look like the safe choice. @param {Action} action */
-export const isRisky = ({ verb, isDanger = false }) => isDanger || verb === "restart-as-new" || verb === "retry";
+export const isRisky = ({ verb, isDanger = false }) => isDanger || ["restart-as-new", "retry", "start"].includes(verb);
 
 /**
  * Returns a sentence that names what a rerun repeats.
