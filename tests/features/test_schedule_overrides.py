@@ -8,7 +8,7 @@ reports = Service("OverriddenReports")
 NAME = "OverriddenReports/run"
 
 
-@reports.handler(schedule=Schedule("0 2 * * *", zone="UTC"))
+@reports.handler(schedule=Schedule(cron="0 2 * * *", zone="UTC"))
 async def run() -> None: ...
 
 
