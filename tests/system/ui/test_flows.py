@@ -100,6 +100,8 @@ def test_one_tap_resumes_a_single_invocation(visitor: Visitor, running: RunningS
 
 def test_bad_deploy_is_seen_and_taken_back(visitor: Visitor, running: RunningShop) -> None:
     before = running.admin("GET", "services/Mails")["deployment_id"]
+    for _ in range(100):  # Other tests make this handler fail, which would excuse the new version.
+        running.server.call("Mails/confirm", {"customer": "a@example.com", "order": "1"})
     page = visitor.open("")
     assert running.deploy("new_mails.py") != before
     for number in range(8):
