@@ -8,6 +8,7 @@ from difflib import get_close_matches
 
 from perdure.engine.hooks import covers
 from perdure.engine.tables.invocations import Target
+from perdure.engine.tables.ruleset import Membership
 from perdure.node.registry.model import Registry
 from perdure.node.registry.pool_members import declared_pools
 from perdure.node.ruleset.ranks import first_name, is_shared
@@ -37,6 +38,26 @@ def explain_rule(registry: Registry, ruleset: Ruleset, pattern: str) -> str | No
     if root in map(first_name, joined.union(*declared_pools(registry).values())):
         return None
     return f"the pool {root} has no members. To limit the service, make {name}/* a member"
+
+
+def explain_member(registry: Registry, ruleset: Ruleset, member: Membership) -> str | None:
+    """Describes a member that matches no handler, or whose pool has no rule."""
+    problems = (
+        explain_handlers(registry, [member.handlers]),
+        _explain_pool(registry, ruleset, member.pool),
+    )
+    return "; ".join(filter(None, problems)) or None
+
+
+def _explain_pool(registry: Registry, ruleset: Ruleset, pool: str) -> str | None:
+    root = first_name(pool)
+    limited = sorted(filter(is_shared, map(first_name, ruleset.rules)))
+    # A pool that is named after a service gets its member first, as ``explain_rule`` advises.
+    if root in limited or root.removeprefix("@") in registry.latest:
+        return None
+    similar = get_close_matches(root, limited, 1)
+    hint = f" (did you mean {similar[0]}?)" if similar else ""
+    return f"no rule limits the pool {root}{hint}"
 
 
 def _has_match(registry: Registry, pattern: str) -> bool:

@@ -6,6 +6,7 @@ they don't rule out.
 
 import json
 from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Literal
 
 import msgspec
@@ -44,13 +45,31 @@ def find_value_problem(revisions: Iterable[Service], kind: Kind, name: str, valu
     return "it is empty" if problem and not value else problem.removeprefix("value: ")
 
 
+def explain_state_name(revisions: Iterable[Service], name: str) -> str | None:
+    """Describes a state key that none of a service's fields reads, if its fields are known.
+
+    This isn't an error, because code can also read state by its raw key.
+    """
+    declared = [_read_outlines(each) for each in revisions]
+    fields = sorted({field for each in declared for field in each.state})
+    prefixes = tuple(prefix for each in declared for prefix in each.mappings)
+    if not (fields or prefixes) or name in fields or name.startswith(prefixes):
+        return None
+    similar = get_close_matches(name, fields, 1)
+    hint = f" (did you mean {similar[0]!r}?)" if similar else ""
+    return f"the code declares no state field {name!r}{hint}"
+
+
+def _read_outlines(revision: Service) -> ValueOutlines:
+    try:
+        return msgspec.json.decode(revision.metadata[VALUE_OUTLINES_METADATA], type=ValueOutlines)
+    except (KeyError, msgspec.MsgspecError):
+        return ValueOutlines()
+
+
 def _find_outlines(revision: Service, kind: Kind, name: str) -> list[Outline]:
     """Returns the outline of each field that may read a value."""
-    try:
-        text = revision.metadata[VALUE_OUTLINES_METADATA]
-        declared = msgspec.json.decode(text, type=ValueOutlines)
-    except (KeyError, msgspec.MsgspecError):
-        return []
+    declared = _read_outlines(revision)
     named, prefixed = (
         (declared.state, declared.mappings) if kind == "state" else (declared.promises, {})
     )

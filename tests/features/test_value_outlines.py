@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from perdure import Object, State, Workflow, handler, mapping, promise, state
 from perdure.node.registry.digests import with_digest
 from perdure.node.registry.model import Service, ServiceType
-from perdure.node.registry.value_check import find_value_problem
+from perdure.node.registry.value_check import explain_state_name, find_value_problem
 from perdure.sdk.serving.manifest import make_manifest
 
 
@@ -109,3 +109,18 @@ def test_refused_value_of_a_model_is_unreadable():
     model = pydantic.create_model("Invoice", cents=(int, 0))
     for hint in (model, model | None, list[model], model | Bill, pydantic.PositiveInt):
         test_refused_value_is_unreadable(hint)
+
+
+def test_state_name_is_unknown_only_if_no_field_reads_it() -> None:
+    class Account(Object, elsewhere=True):
+        balance = state(0)
+        cards = mapping(int)
+
+        @handler
+        async def close(self) -> None: ...
+
+    known = [register(Account)]
+    assert "did you mean 'balance'?" in str(explain_state_name(known, "balanse"))
+    assert explain_state_name(known, "balance") is None
+    assert explain_state_name(known, f"{vars(Account)['cards'].prefix}visa") is None
+    assert explain_state_name([replace(known[0], metadata={})], "balanse") is None

@@ -73,7 +73,7 @@ class PoolMember(msgspec.Struct, kw_only=True):
 
 
 class ListedMember(PoolMember, kw_only=True):
-    """A member of a shared pool. `problem` is present if it matches no registered handler."""
+    """A member of a shared pool. `problem` is present if it matches no handler or no rule."""
 
     problem: Given[str] = UNSET
 

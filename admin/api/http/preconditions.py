@@ -6,7 +6,7 @@ from perdure.core.errors import Conflict, NotFound
 
 IF_ABSENT = parameters.flag("if_absent", "Fail with status 409 if it already exists.")
 IF_MATCHING = parameters.flag(
-    "if_matching", "Fail with status 404 if the response would have a `problem`."
+    "if_matching", "Fail with status 404 if a pattern or name matches nothing."
 )
 
 
@@ -23,7 +23,7 @@ def check_absent(request: Request, what: str, *, exists: bool) -> None:
 
 
 def check_matching(request: Request, problem: str | None) -> None:
-    """Refuses a pattern that matches nothing, if the request has ``if_matching=true``.
+    """Refuses a pattern or name that matches nothing, if the request has ``if_matching=true``.
 
     Raises:
         NotFound: There is a ``problem``, and the client doesn't accept that.

@@ -15,7 +15,12 @@ from perdure.access.permissions import Permission
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_object
 from perdure.admin.api.http.json_types import Count, Given
-from perdure.admin.api.http.preconditions import IF_ABSENT, check_absent
+from perdure.admin.api.http.preconditions import (
+    IF_ABSENT,
+    IF_MATCHING,
+    check_absent,
+    check_matching,
+)
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.objects.location import SCOPE, ObjectLocation, location_of
 from perdure.admin.api.objects.state import check_editable
@@ -28,7 +33,7 @@ from perdure.engine.invocations.journal_view import journal_of
 from perdure.engine.objects import state_entries, state_version
 from perdure.engine.tables.invocations import FlowControl, Started
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.registry.value_check import find_value_problem
+from perdure.node.registry.value_check import explain_state_name, find_value_problem
 from perdure.proto import service_pb2 as pb
 
 _Value = list[Annotated[int, msgspec.Meta(ge=0, le=255)]] | str | None
@@ -67,7 +72,7 @@ class StateChanged(msgspec.Struct):
     "/perdure/state/{service}/{key}",
     permission=Permission.EDIT,
     routing=by_object,
-    query=(SCOPE, IF_ABSENT),
+    query=(SCOPE, IF_ABSENT, IF_MATCHING),
     body=StateChanges,
     errors=(400, 404, 409, 415, 422, 503),
 )
@@ -92,6 +97,8 @@ async def change_state(context: Context, request: Request) -> StateChanged:
         holder = lock.holder if lock is not None else None
         readers = find_readers(context, store, service, [holder] if holder else [])
         for name, value in values.items():
+            if value is not None and name.encode() not in state:
+                check_matching(request, explain_state_name(readers, name))
             if value is not None and (problem := find_value_problem(readers, "state", name, value)):
                 raise BadRequest(f"{service} can't read this value for {name!r}: {problem}")
         # No call can have used such values, and one that needs them would never release the lock.

@@ -55,6 +55,11 @@ def test_only_one_of_several_creations_succeeds(
         ("limits", {"pattern": "@Flow"}, "the pool @Flow has no members"),
         ("limits/members", {"handlers": "Prob/*", "pool": "@b"}, "did you mean Probe/*?"),
         ("limits/members", {"handlers": "Probe/eco", "pool": "@b"}, "did you mean Probe/echo?"),
+        (
+            "limits/members",
+            {"handlers": "Probe/echo", "pool": "@c/a"},
+            "no rule limits the pool @c",
+        ),
         ("hooks/b", {"to": ECHO, "handlers": ["Pro*", "Later"]}, "Later matches no registered"),
     ],
 )

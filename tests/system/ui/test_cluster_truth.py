@@ -9,7 +9,7 @@ import pytest
 from tests.support.calls import send_json
 from tests.support.cluster import Cluster, ClusterNode
 from tests.support.polling import wait_for
-from tests.system.ui.conftest import DEADLINE_MS
+from tests.system.ui.conftest import DEADLINE_MS, PICTURES
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -118,6 +118,10 @@ def test_a_dead_node_neither_follows_nor_can_be_made_leader(page: "Page", server
     assert replica.get_by_role("button").count() == 0
     replica.get_by_role("link").click()
     assert "follows" not in page.get_by_role("table", name="Partitions").inner_text()
+    page.locator(".subject").get_by_text("Start n3").wait_for()
+    page.screenshot(path=PICTURES / "dead-node.png")
+    page.get_by_role("button", name="Drain").click()
+    assert "first step in removing it" in page.get_by_role("dialog").inner_text()
 
 
 def test_signing_out_without_a_quorum_clears_the_cookie_and_says_what_failed(

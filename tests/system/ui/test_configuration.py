@@ -10,7 +10,7 @@ from tests.system.ui.running_program import RunningProgram
 pytestmark = pytest.mark.long
 
 PROGRAM = """
-from perdure import Service
+from perdure import Pool, Service
 
 billing = Service("Billing")
 
@@ -19,6 +19,9 @@ async def close() -> None: ...
 
 @billing.handler
 async def charge() -> None: ...
+
+@billing.handler(pools=Pool("bank", concurrency=2))
+async def refund() -> None: ...
 """
 CHARGE = "service://Billing/charge"
 MEMBERS = "perdure/limits/members"
@@ -123,6 +126,7 @@ def test_duplicate_is_replaced_only_with_consent(visitor, node, kind):
     def stored():
         return node.admin("GET", f"perdure/{path.partition('/')[0]}")
 
+    node.admin("PUT", "perdure/limits", {"pattern": "@taken"})
     node.admin("PUT", f"perdure/{path}", body)
     page = visitor.open(address)
     if kind == "filter":
@@ -163,6 +167,7 @@ def test_member_moves_to_another_pool(visitor, node):
     [
         ("limits", "New rule", {"Scope, scope/key": "Billing"}, "not the service Billing"),
         ("limits", "New member", {"Handlers": "Biling/*", "Shared pool": "@a"}, "mean Billing/*?"),
+        ("limits", "New member", {"Handlers": "Billing/*", "Shared pool": "@bnak"}, "mean @bank?"),
         (
             "hooks",
             "New hook",
@@ -180,6 +185,36 @@ def test_pattern_that_matches_nothing_needs_consent(visitor, address, button, fi
     save(dialog)
     page.get_by_role("cell").get_by_text(problem).wait_for()
     photograph(page, f"unmatched-{address}")
+
+
+def test_rule_from_code_has_no_remove_button(visitor, node):
+    row = visitor.open("limits").get_by_role("row").filter(has_text="from code")
+    assert row.get_by_role("button").first.inner_text() == "Edit"
+    assert row.get_by_role("button", name="Remove").count() == 0
+
+
+@pytest.mark.parametrize(("kind", "body"), [("hook", {}), ("webhook", {"verify": "none"})])
+def test_question_names_what_is_removed(visitor, node, kind, body):
+    node.admin("PUT", f"perdure/{kind}s/old-{kind}", {"to": CHARGE, **body})
+    dialog = fill(visitor.open("hooks"), "Remove", {}, row=f"old-{kind}")
+    assert f"The {kind} old-{kind} " in dialog.inner_text()
+
+
+def test_run_now_asks_and_enter_does_not_confirm(visitor, node):
+    node.admin("PUT", "perdure/schedules/bills", NIGHTLY)
+    page = visitor.open("schedules/bills")
+    button, dialog = page.get_by_role("button", name="Run now"), page.get_by_role("dialog")
+    assert not button.get_attribute("class")
+    button.press("Enter")
+    assert "bills will call Billing/charge" in dialog.inner_text()
+    page.keyboard.press("Enter")
+    dialog.wait_for(state="detached")
+    page.get_by_role("button", name="Pause").click()
+    page.get_by_role("heading", level=1).filter(has_text="is paused").wait_for()
+    assert node.admin("GET", "perdure/schedules/bills")["runs"] == []
+    assert "bills is paused" in fill(page, "Run now", {}).inner_text()
+    save(dialog)
+    page.get_by_role("table", name="Runs").get_by_text("succeeded").wait_for()
 
 
 def test_backfill_lists_its_runs_and_includes_the_last_day(visitor, node):
@@ -226,10 +261,8 @@ def test_schedule_from_code_is_marked_and_overridden_only_with_consent(visitor, 
     page = visitor.open("schedules")
     page.get_by_role("row").filter(has_text="from code").get_by_role("link").first.click()
     page.get_by_role("heading", level=1).filter(has_text="Billing/close").wait_for()
-    dialog = fill(page, "Remove", {})
-    submit(dialog)
-    assert "declared in code" in dialog.get_by_role("alert").inner_text()
-    dialog.get_by_role("button", name="Cancel").click()
+    page.get_by_role("button", name="Edit").wait_for()
+    assert page.get_by_role("button", name="Remove").count() == 0
 
     dialog = fill(page, "Edit", {"Input": "", "Times": "0 3 1 1 *"})
     submit(dialog)

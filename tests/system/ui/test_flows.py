@@ -510,6 +510,7 @@ def test_schedule_is_made_and_run(visitor: Visitor, running: RunningShop) -> Non
     page.get_by_role("button", name="Create").click()
     page.get_by_role("heading", level=1).filter(has_text="rates/night runs in").wait_for()
     page.get_by_role("button", name="Run now").click()
+    page.get_by_role("dialog").get_by_role("button", name="Run now").click()
     page.get_by_role("table", name="Runs").get_by_text("succeeded").wait_for()
     page.get_by_role("button", name="Pause").click()
     page.get_by_role("heading", level=1).filter(has_text="is paused").wait_for()

@@ -33,10 +33,10 @@ def test_handlers_join_and_leave_a_shared_pool(visitor: Visitor, running: Runnin
     page.get_by_role("button", name="New member").click()
     page.get_by_label("Handlers").fill("Mails/*")
     page.get_by_label("Shared pool").fill("@mail/{handler}")
+    running.admin("PUT", "perdure/limits", {"pattern": "@mail", "concurrency": 0})
     page.get_by_role("button", name="Save").click()
     member = page.get_by_role("table", name="Members").get_by_role("row").filter(has_text="Mails")
     member.get_by_role("cell", name="@mail/{handler}").wait_for()
-    running.admin("PUT", "perdure/limits", {"pattern": "@mail", "concurrency": 0})
     running.shop.send("Mails/confirm/send", {"customer": "a", "order": "1"})
     use = (
         page.get_by_role("table", name="Active pools").get_by_role("row").filter(has_text="confirm")

@@ -47,6 +47,15 @@ def expect_refusal(visitor: Visitor, page: Any, text: str) -> None:
     visitor.faults[:] = [each for each in visitor.faults if "status of 40" not in each]
 
 
+def press_enter_in_vain(visitor: Visitor, page: Any) -> None:
+    page.locator("[type=submit][aria-disabled=false]").wait_for()
+    with page.expect_response(lambda response: response.request.method == "PATCH") as sent:
+        page.keyboard.press("Enter")
+    assert sent.value.status in (404, 409)
+    page.locator("[type=submit][aria-disabled=false]").wait_for()
+    expect_refusal(visitor, page, "Back")
+
+
 def await_status(running: RunningNode, id: str, *statuses: str) -> Any:
     return wait_for(
         lambda: running.admin("GET", f"perdure/invocations/{id}"),
@@ -71,7 +80,9 @@ def test_edit_during_a_call_is_reported_and_kept(visitor: Visitor, running: Runn
     expect_refusal(visitor, page, "has another value by now")
     assert page.locator(".comparison pre").all_inner_texts() == ["3", "50"]
     page.screenshot(path=PICTURES / "values-conflict.png")
-    click(page, "Replace total")
+    press_enter_in_vain(visitor, page)
+    page.get_by_label("Replace the current value of total").check()
+    click(page, "Save")
     page.get_by_text("Saved", exact=True).wait_for()
     assert stored(running, "busy") == {"total": "50"}
 
@@ -103,12 +114,32 @@ def test_new_value_replaces_another_only_on_request(visitor: Visitor, running: R
     page.get_by_role("textbox", name="Value").fill("2")
     click(page, "Review changes", "Save")
     expect_refusal(visitor, page, "'total' already exists")
+    page.get_by_label("Replace the current value of total").wait_for()
+    press_enter_in_vain(visitor, page)
     assert stored(running, "twice") == {"total": "1"}
     page.screenshot(path=PICTURES / "values-duplicate.png")
-    click(page, "Replace total", "Edit total", "Remove this value", "Remove total")
+    page.get_by_label("Replace the current value of total").check()
+    click(page, "Save", "Edit total", "Remove this value", "Remove total")
     page.get_by_text("No state.").wait_for()
     click(page, "Undo")
     wait_for(lambda: stored(running, "twice"), {"total": "2"}.__eq__)
+
+
+def test_misspelled_field_is_saved_only_on_request(visitor: Visitor, running: RunningNode) -> None:
+    store(running, "typo", note='"a"')
+    page = visitor.open("objects/Till/typo")
+    click(page, "Add value")
+    page.get_by_role("textbox", name="Name").fill("totl")
+    page.get_by_role("textbox", name="Value").fill("2")
+    click(page, "Review changes", "Save")
+    expect_refusal(visitor, page, "did you mean 'total'?")
+    press_enter_in_vain(visitor, page)
+    assert stored(running, "typo") == {"note": '"a"'}
+    page.get_by_label("Save totl anyway").check()
+    click(page, "Save")
+    page.get_by_text("Saved", exact=True).wait_for()
+    for name in ("total", "totl"):  # a declared field, and a raw key that is in use
+        running.admin("PATCH", "perdure/state/Till/typo?if_matching=true", {"values": {name: "3"}})
 
 
 def test_mistyped_state_is_refused(visitor: Visitor, running: RunningNode) -> None:

@@ -69,8 +69,8 @@ FORMS = {
     "parts/backfill.js": [Walk("schedules/taken", ("Backfill", ("From", _DAY), ("To", _DAY)))],
     "parts/bulk.js": [Walk("invocations?view=failed", ("Bulk action",))],
     "parts/forms.js": [
-        Walk("schedules/taken", button="button:text-is('Run now')"),
-        Walk("schedules/taken", ("Remove",)),
+        Walk("schedules/taken", button="button:text-is('Pause')"),
+        Walk("schedules/taken", ("Run now",)),
     ],
     "parts/gathering.js": [Walk("services/Desk/write", ("Edit",))],
     "parts/playground.js": [Walk("services/Desk/write", button="button:text-is('Send')")],

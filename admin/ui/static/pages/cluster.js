@@ -1,7 +1,7 @@
 // The cluster page: node health, partition leaders and snapshots.
 
 import { useState } from "../vendor/libraries.js";
-import { headline, roleOf } from "../lib/cluster.js";
+import { drainQuestion, headline, roleOf } from "../lib/cluster.js";
 import { bytes, counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
 import { path, send, useData } from "../parts/api.js";
@@ -49,9 +49,9 @@ export default function Cluster() {
 }
 
 /** @param {any} node @returns {Change} */
-function drainOrNot({ name, worker }) {
+function drainOrNot({ name, state, worker }) {
   return worker === "active"
-    ? { title: `Drain ${name}?`, text: "The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time.", button: "Drain", target: path`perdure/nodes/${name}/drain` }
+    ? { title: `Drain ${name}?`, text: drainQuestion({ name, state }), button: "Drain", target: path`perdure/nodes/${name}/drain` }
     : { title: `Undrain ${name}?`, text: "The node will be assigned partitions again.", button: "Undrain", target: path`perdure/nodes/${name}/undrain` };
 }
 

@@ -27,7 +27,7 @@ export default function Hooks() {
     ${kind === "hooks" && html`<${Test} name=${of.name} />`}
     <button type="button" class="in-row" onClick=${() => edit({ kind, of })}>Edit</button>
     <${Act} title="Remove" look="in-row" method="DELETE" target=${path`perdure/${kind}/${of.name}`} onDone=${data.reload}
-      question=${kind === "hooks" ? "Undelivered events will be dropped." : "Further requests from the sender will be rejected."} />
+      question=${kind === "hooks" ? `The hook ${of.name} will be removed, and its undelivered events will be dropped.` : `The webhook ${of.name} will be removed, and further requests from its sender will be rejected.`} />
   </span>`;
   return html`
     <${Heading} title="Hooks">Hooks<//>

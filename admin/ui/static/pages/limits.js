@@ -50,8 +50,8 @@ export default function Limits() {
             ${termsOf(rule) && html`<p>${termsOf(rule)}</p>`}${rule.description && html`<p class="muted">${rule.description}</p>`}${rule.problem && html`<p class="bad">${rule.problem}</p>`}</td>
           <td class="end number">${rule.concurrency === undefined ? "unlimited" : grouped(rule.concurrency)}<span class="narrow muted"> concurrent</span></td>
           <td class="end">${canChange && html`<span class="inline"><button type="button" class="in-row" onClick=${() => edit(rule)}>Edit</button>
-            <${Act} title="Remove" look="in-row" method="DELETE" target=${`${LIMITS}?pattern=${encodeURIComponent(rule.pattern)}`}
-              question=${rule.overrides ? "The limit declared in code will apply again." : `Invocations held back by ${rule.pattern} will start.`} onDone=${data.reload} /></span>`}</td>
+            ${!rule.declared_by && html`<${Act} title="Remove" look="in-row" method="DELETE" target=${`${LIMITS}?pattern=${encodeURIComponent(rule.pattern)}`}
+              question=${rule.overrides ? `The limit that the code declares for ${rule.pattern} will apply again.` : `Invocations held back by ${rule.pattern} will start.`} onDone=${data.reload} />`}</span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
@@ -121,7 +121,8 @@ function MemberForm({ of, onClose, onDone }) {
   const [handlers, setHandlers] = useState(of.handlers ?? "");
   const [pool, setPool] = useState(of.pool ?? "");
   const [urgency, setUrgency] = useState(String(of.urgency ?? ""));
-  const guards = { if_absent: `Replace the existing member ${handlers} of ${pool.split("/")[0]}`, if_matching: !of.handlers && `Save ${handlers} anyway` };
+  const [root] = pool.split("/");
+  const guards = { if_absent: `Replace the existing member ${handlers} of ${root}`, if_matching: root !== of.pool?.split("/")[0] && `Add ${handlers} to ${root} anyway` };
   // The rank isn't sent, because it belongs to the pool that the member may be leaving.
   const member = { handlers, pool, disabled: of.disabled, urgency: urgency === "" ? undefined : Number(urgency) };
   const save = (/** @type {string} */ query) => send("PUT", `${MEMBERS}?from_pool=${encodeURIComponent(of.pool ?? "")}&${query}`, member).then(onDone);

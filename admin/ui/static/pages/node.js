@@ -1,6 +1,6 @@
 // The node page: its health, its partitions, and anything that blocks its removal.
 
-import { concerning, roleOf, verdict } from "../lib/cluster.js";
+import { concerning, drainQuestion, roleOf, verdict } from "../lib/cluster.js";
 import { capital } from "../lib/sentences.js";
 import { counted, grouped } from "../lib/sizes.js";
 import { duration } from "../lib/times.js";
@@ -30,6 +30,7 @@ export default function Node({ parts }) {
   });
   const problems = concerning(cluster.problems, name);
   const isDrained = node.worker !== "active";
+  const shouldStart = node.state === "dead" && !isDrained && node.storage !== "data_loss";
   /** @type {[string, any][]} */
   const facts = [
     ["Zone", node.zone],
@@ -46,9 +47,10 @@ export default function Node({ parts }) {
     <header class="subject">
       <p class="subject-line muted"><a href="cluster">Cluster</a>${node.is_controller && !cluster.is_single_node && html`<span class="tag">controller</span>`}</p>
       <${Heading} title=${`${name} ${node.state}`}>${name} ${verdict(node)}<//>
+      ${shouldStart && html`<p><strong>Start ${name}, or repair its network.</strong> Drain it only if you want to remove it for good.</p>`}
       ${!cluster.is_single_node && may("cluster") && html`<div class="actions">
         <${Act} title="Drain" applies=${!isDrained} method="PATCH" target=${path`perdure/nodes/${name}/drain`} onDone=${data.reload}
-          question="The node's partitions, tables and logs will move to other nodes, after which you can stop it. You can undrain it at any time." />
+          question=${drainQuestion(node)} />
         <${Act} title="Undrain" look="main" applies=${isDrained} method="PATCH" target=${path`perdure/nodes/${name}/undrain`} onDone=${data.reload} /></div>`}
     </header>
     <${Problems} of=${problems} />

@@ -46,7 +46,8 @@ export default function Schedule({ parts }) {
       <p class="subject-line muted"><a href="schedules">Schedules</a>${originOf(found) && html` <span class="tag">${originOf(found)}</span>`}</p>
       <${Heading} title=${name}>${name} <span class="count"><${State} of=${found} /></span><//>
       ${may("invocations") && html`<div class="actions">
-        <${Act} title="Run now" look="main" target=${`${target}/trigger`} body=${{}} onDone=${reload} />
+        <${Act} title="Run now" target=${`${target}/trigger`} body=${{}} onDone=${reload}
+          question=${found.status === "paused" ? `${name} is paused, but this will still call ${found.call} once.` : `${name} will call ${found.call} now, in addition to its scheduled runs.`} />
         <${Act} title="Pause" applies=${found.status === "active"} target=${`${target}/pause`} onDone=${reload} />
         <${Act} title="Resume" applies=${found.status === "paused"} target=${`${target}/resume`} onDone=${reload} />
         <button type="button" onClick=${() => open("backfill")}>Backfill</button>
@@ -54,11 +55,11 @@ export default function Schedule({ parts }) {
         ${found.overrides_code
           ? html`<${Act} key="restore" title="Restore from code" look="danger" method="DELETE" target=${target} onDone=${reload}
             question=${`The schedule declared in code will replace ${name}, and start even if this one is paused. This also deletes the history.`} />`
-          : html`<${Act} key="remove" title="Remove" look="danger" method="DELETE" target=${target} onDone=${() => go("schedules")}
-            question=${found.is_from_code ? `${name} can't be removed while the code declares it. To stop its runs, pause it.` : `This also deletes the history of ${name}. Runs in progress will continue.`} />`}
+          : !found.is_from_code && html`<${Act} key="remove" title="Remove" look="danger" method="DELETE" target=${target} onDone=${() => go("schedules")}
+            question=${`This also deletes the history of ${name}. Runs in progress will continue.`} />`}
       </div>`}
     </header>
-    ${found.gaps && html`<${Gaps} of=${found.gaps} target=${target} onDone=${reload} />`}
+    ${found.gaps && html`<${Gaps} name=${name} of=${found.gaps} target=${target} onDone=${reload} />`}
     <div class="columns">
       <section class="column-main" aria-label="Runs">
         ${found.runs.length === 0 && html`<${Empty} title="No runs yet." />`}
@@ -82,14 +83,14 @@ function State({ of }) {
 
 /**
  * The runs that were missed or skipped, with a command and a button to backfill each series.
- * @param {{ of: any[], target: string, onDone: () => void }} props
+ * @param {{ name: string, of: any[], target: string, onDone: () => void }} props
  */
-function Gaps({ of, target, onDone }) {
+function Gaps({ name, of, target, onDone }) {
   return html`<section class="message gaps" aria-label="Missed and skipped runs">
     <p><strong>This schedule has ${gapsText(of)}.</strong> ${BACKFILL_CAVEAT}</p>
     ${of.map(({ from, to, command, ...counts }) => html`<div key=${from} class="actions">
       <div class="commands"><pre>${command}</pre><${Copy} text=${command} what="the command" /></div>
-      ${may("invocations") && html`<${Act} title=${`Start ${gapsText([counts])}`} target=${`${target}/backfill`} body=${{ from, to }} question=${BACKFILL_CAVEAT} onDone=${onDone} />`}
+      ${may("invocations") && html`<${Act} title=${`Start ${gapsText([counts])}`} target=${`${target}/backfill`} body=${{ from, to }} question=${`${name} will start these runs now. ${BACKFILL_CAVEAT}`} onDone=${onDone} />`}
     </div>`)}
   </section>`;
 }

@@ -61,7 +61,7 @@ export default function Sources() {
           <td class="message-cell"><strong>${each.name}</strong> <span class="muted">${each.scheme === "kafka" ? "Kafka" : "PostgreSQL"}</span></td>
           <td class="wide message-cell">${each.where}</td>
           <td class="end">${canChange && html`<span class="inline"><${Act} title="Remove" look="in-row" method="DELETE" target=${each.target} onDone=${reload}
-            question="You can only remove it if it has no subscriptions." /></span>`}</td>
+            question=${`You can only remove ${each.name} if it has no subscriptions.`} /></span>`}</td>
         </tr>`)}</tbody>
       </table>`}<//>`}
     </section>
@@ -86,7 +86,8 @@ function Subscription({ of, canChange, onDone }) {
       ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}
       <${Act} title="Pause" look="in-row" applies=${!isHeld} target=${`${target}/pause`} onDone=${onDone} />
       <${Act} title="Resume" look="in-row" applies=${isHeld} target=${`${target}/resume`} onDone=${onDone} />
-      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone} question="The subscription's read position and parked records will be lost." />
+      <${Act} title="Remove" look="in-row" method="DELETE" target=${path`subscriptions/${of.id}`} onDone=${onDone}
+        question=${`The subscription from ${of.source} to ${of.sink === ALL_HANDLERS ? "all handlers" : of.sink} will lose its read position and parked records.`} />
     </span>`}</td>
   </tr>`;
 }

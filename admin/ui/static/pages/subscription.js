@@ -39,7 +39,7 @@ export default function Subscription({ parts }) {
       ${found.advice && html`<p>${found.advice.split("`").map((/** @type {string} */ text, /** @type {number} */ index) => (index % 2 ? html`<code>${text}</code>` : html`<${Sentence} text=${text} />`))}</p>`}
       ${may("cluster") && html`<div class="actions">
         ${canRetry && html`<${Act} key=${found.status} title="Call now" look="main" target=${`${target}/retry`} onDone=${data.reload} />`}
-        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question="The subscription's read positions will be lost. The streams are not deleted." onDone=${() => go("streams")} />
+        <${Act} title="Remove" look="danger" method="DELETE" target=${target} question=${`The read positions of ${name} will be lost. The streams are not deleted.`} onDone=${() => go("streams")} />
       </div>`}
     </header>
     <div class="columns">

@@ -12,7 +12,7 @@ const REFUSALS = { if_absent: "REQ0004", if_matching: "REQ0002" };
 /**
  * `onSubmit` receives the preconditions as a query string. If the server refuses one, the form offers a checkbox
  * that waives it, which a double click or the Enter key can't tick.
- * @param {{ title: string, button: string, guards: Partial<Record<Precondition, string | false>>,
+ * @param {{ title: string, button: string, look?: string, isReady?: boolean, guards: Partial<Record<Precondition, string | false>>,
  *   onSubmit: (query: string) => Promise<unknown>, onClose: () => void, children: import("./basics.js").Children }} props
  *   `guards` has the label of each precondition's checkbox. It names the entry, so consent doesn't carry over to another.
  */
@@ -23,7 +23,7 @@ export function GuardedForm({ guards, onSubmit, children, ...others }) {
   async function submit() {
     const kept = all.filter(([, label]) => !waived.current.has(label));
     try {
-      await onSubmit(kept.map(([name]) => `${name}=true`).join("&"));
+      return await onSubmit(kept.map(([name]) => `${name}=true`).join("&"));
     } catch (error) {
       const refused = kept.filter(([name]) => REFUSALS[name] === /** @type {any} */ (error).code);
       setOffered([...offered, ...refused.map(([, label]) => label)]);

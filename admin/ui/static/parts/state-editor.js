@@ -6,7 +6,8 @@ import { valueOf, withoutShape, withShapeOf } from "../lib/state-edits.js";
 import { Actions } from "./actions.js";
 import { ApiError, get, path, send } from "./api.js";
 import { Empty } from "./basics.js";
-import { Act, Field, FormDialog, KEEP_OPEN } from "./forms.js";
+import { Act, Field, KEEP_OPEN } from "./forms.js";
+import { GuardedForm } from "./guarded-form.js";
 import { html } from "./html.js";
 import { Payload } from "./payload.js";
 import { address } from "./place.js";
@@ -69,20 +70,25 @@ function Edit({ target, entry, onClose, onSaved }) {
   // The stored entry that the user has been shown. A conflict replaces it with the current one.
   const [shown, show] = useState(entry);
   const current = shown?.name === name ? shown : undefined;
+  // Consent is a checkbox, which the Enter key can't tick, and it covers only the value that is shown.
+  const [accepted, accept] = useState(/** @type {string | null} */ (null));
+  const conflict = JSON.stringify(valueOf(current)) === JSON.stringify(valueOf(entry)) ? "" : JSON.stringify([name, valueOf(current)]);
+  const replaced = accepted === conflict ? current : entry;
   const isText = !entry || entry.value !== undefined;
   const isBroken = text !== "" && parseTree(entry?.value ?? "0") !== null && parseTree(text) === null;
   const shaped = withShapeOf(entry?.value ?? "", text);
 
-  async function submit() {
+  /** @param {string} guard */
+  async function submit(guard) {
     if (step === "type") {
       setStep("save");
       return KEEP_OPEN;
     }
-    const [from, to] = [valueOf(current), step === "remove" ? null : shaped];
+    const [from, to] = [valueOf(replaced), step === "remove" ? null : shaped];
     try {
-      const outcome = await (entry || current
+      const outcome = await (entry || replaced
         ? send("PATCH", target, change(name, from, to))
-        : send("PATCH", `${target}${target.includes("?") ? "&" : "?"}if_absent=true`, { values: { [name]: to } }));
+        : send("PATCH", `${target}${target.includes("?") ? "&" : "?"}if_absent=true&${guard}`, { values: { [name]: to } }));
       return onSaved({ ...outcome, undo: change(name, to, from) });
     } catch (error) {
       if (error instanceof ApiError && error.status === 409) show((await get(target)).entries.find((/** @type {Entry} */ each) => each.name === name));
@@ -90,10 +96,9 @@ function Edit({ target, entry, onClose, onSaved }) {
     }
   }
 
-  const isReplacing = current && current !== entry && String(valueOf(current)) !== String(valueOf(entry));
-  const button = { type: "Review changes", save: isReplacing ? `Replace ${name}` : "Save", remove: `Remove ${name}` }[step];
-  return html`<${FormDialog} title=${entry ? `Edit ${entry.name}` : "Add value"} button=${button} onSubmit=${submit} onClose=${onClose}
-    look=${step === "remove" || (step === "save" && isReplacing) ? "danger solid" : "main"} isReady=${step === "remove" || (isText && shaped !== null)}>
+  const button = { type: "Review changes", save: "Save", remove: `Remove ${name}` }[step];
+  return html`<${GuardedForm} title=${entry ? `Edit ${entry.name}` : "Add value"} button=${button} onSubmit=${submit} onClose=${onClose}
+    guards=${{ if_matching: !entry && `Save ${name} anyway` }} look=${step === "remove" ? "danger solid" : "main"} isReady=${step === "remove" || (isText && shaped !== null)}>
     ${step === "type"
       ? html`
         ${!entry && html`<${Field} title="Name" required autofocus value=${name} set=${setName} />`}
@@ -103,5 +108,8 @@ function Edit({ target, entry, onClose, onSaved }) {
       : html`<div class="comparison"><h3>Current</h3><pre>${visible(withoutShape(current?.value ?? current?.value_base64 ?? ""))}</pre>
           ${step === "save" && html`<h3>New</h3><pre>${visible(text)}</pre>`}</div>`}
     ${(entry || step !== "type") && html`<p><button type="button" class="link" onClick=${() => setStep(step === "type" ? "remove" : "type")}>${step === "type" ? "Remove this value" : "Back"}</button></p>`}
+    ${conflict && step !== "type" && html`<label class="check">
+      <input type="checkbox" checked=${accepted === conflict} onChange=${(/** @type {any} */ event) => accept(event.target.checked ? conflict : null)} />${step === "remove" ? "Discard" : "Replace"} the current value of ${name}
+    </label>`}
   <//>`;
 }
