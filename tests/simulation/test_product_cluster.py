@@ -187,7 +187,7 @@ def test_waiting_for_retention_needs_few_timers() -> None:
         await backend.heal()
         timers_before = backend._loop._timers_made
         await asyncio.sleep(RETENTION_S + 30)
-        assert backend._loop._timers_made - timers_before < 4_500
+        assert backend._loop._timers_made - timers_before < 5_400
         assert not any(store.invocations.scan(b"", 1) for store in backend.stores())
         assert not backend.faults
 

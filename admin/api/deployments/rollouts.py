@@ -32,6 +32,8 @@ log = logger("admin")
 
 ROUTES = Routes("deployments")
 ROUND_MS = 2_000
+# While there is nothing to compare, an idle cluster is left alone for this many rounds.
+_SKIPPED_ROUNDS_MAX = 14
 _ROLLOUTS_AT, _CALLS_AT = "/perdure/rollouts", "/perdure/rollouts/calls"
 _JUDGE = PartitionId(0)
 # How long to wait for another node, or for the metadata store.
@@ -78,13 +80,24 @@ async def find_rollouts(context: Context) -> Rollouts:
 
 async def judge_forever(context: Context) -> None:
     """Keeps the verdicts of the status and the metrics up to date, until cancelled."""
+    judged_registry, skipped = None, 0
     while True:
         await asyncio.sleep(ROUND_MS / 1000)
         if context.forwarder.is_local(_JUDGE):
-            await _judge(context)
+            registry, verdicts = context.registry.registry, context.judge.verdicts
+            is_calm = registry is judged_registry and not _has_comparison(verdicts)
+            skipped = skipped + 1 if is_calm and skipped < _SKIPPED_ROUNDS_MAX else 0
+            if not skipped:
+                judged_registry = registry
+                await _judge(context)
         else:
             async with context.judge.lock:
                 context.judge.resign()
+
+
+def _has_comparison(verdicts: Rollouts) -> bool:
+    """Returns whether new calls could change a verdict, rather than only add to a baseline."""
+    return not verdicts.is_complete or any(e.previous or e.failing for e in verdicts.rollouts)
 
 
 async def save_before_stopping(context: Context) -> None:
