@@ -90,6 +90,7 @@ def test_new_database_does_not_replace_one_of_the_same_name(server: RunningNode)
     for dbname, status in (("first", 200), ("second", 409)):
         body = {"properties": {"dbname": dbname}}
         assert server.admin("PUT", f"{path}?if_absent=true", body).status == status
-    (found,) = server.admin("GET", "/perdure/databases").json()["databases"]
+    databases = server.admin("GET", "/perdure/databases").json()["databases"]
+    (found,) = (each for each in databases if each["name"] == "taken")
     assert found["properties"] == {"dbname": "first"}
     server.admin("DELETE", path)

@@ -104,7 +104,7 @@ class SimWorker:
         self._endpoint = Endpoint(self.app, SimClock(self._loop))
         program = Program(name="sim", version="1")
         connector = Connector(self.app, self._endpoint, program, "http://sim", lambda *_: None)
-        connector._id, connector._deployment = self.name, "announced"
+        connector._id, connector.deployment = self.name, "announced"
         connector._route, connector._heartbeat = cast(Any, self), cast(Any, _Heartbeat())
         self._connecting = self._loop.create_task(connector.run())
 
