@@ -54,6 +54,11 @@ class RuleAdoption:
         self._proposed: tuple[int, dict[str, RuleRow]] | None = None
         self._timer = Timer()
 
+    @property
+    def is_pending(self) -> bool:
+        """True while a change has been proposed, but not applied."""
+        return self._proposed is not None and self._proposed[0] > self._store.ruleset.version
+
     def start(self) -> None:
         """Starts tracking the rules at the beginning of a term."""
         self._is_started = True
