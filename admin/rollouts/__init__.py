@@ -1,1 +1,1 @@
-"""Judges each new version by comparing its failures with those of the last good one."""
+"""Detects new versions that fail more often than the last good version."""

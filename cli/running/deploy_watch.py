@@ -30,7 +30,7 @@ _STUCK_STEPS_MIN = 5
 
 
 class Watched(msgspec.Struct, omit_defaults=True):
-    """How a watch has ended. The documents are those of the admin API."""
+    """The result of a watch. ``rollout`` and ``rollback`` hold responses from the admin API."""
 
     outcome: Literal["passed", "superseded", "rolled_back", "rollback_failed", "unknown"]
     rollout: Document | None = None

@@ -48,7 +48,7 @@ _WAIT_S = 1.5
     routing=by_partition_parameter,
 )
 async def list_rollouts(context: Context, request: Request) -> Rollouts:
-    """Compare the failures of each current version with those of the last good one."""
+    """Report whether each current version fails more often than the last good version."""
     is_forwarded = request.get(ONE_PARTITION) == _JUDGE
     found = await (_judge(context) if is_forwarded else find_rollouts(context))
     visible = [

@@ -38,5 +38,5 @@ export function roleOf({ leader }, { node, role, is_coming: isComing }) {
 
 /** Says what draining a node leads to. @param {{ name: string, state: string }} node */
 export const drainQuestion = ({ name, state }) => state === "dead"
-  ? `Draining ${name} is the first step in removing it for good: it won't get its work back when it starts, unless you undrain it. To bring it back, start it instead.`
+  ? `Draining ${name} is the first step in removing it permanently. A drained node gets no work, even after a restart, until you undrain it. To keep the node, start it instead.`
   : `The partitions, tables and logs of ${name} will move to other nodes, after which you can stop it. You can undrain it at any time.`;

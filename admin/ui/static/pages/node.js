@@ -47,7 +47,7 @@ export default function Node({ parts }) {
     <header class="subject">
       <p class="subject-line muted"><a href="cluster">Cluster</a>${node.is_controller && !cluster.is_single_node && html`<span class="tag">controller</span>`}</p>
       <${Heading} title=${`${name} ${node.state}`}>${name} ${verdict(node)}<//>
-      ${shouldStart && html`<p><strong>Start ${name}, or repair its network.</strong> Drain it only if you want to remove it for good.</p>`}
+      ${shouldStart && html`<p><strong>Start ${name}, or repair its network.</strong> Drain it only if you plan to remove it from the cluster.</p>`}
       ${!cluster.is_single_node && may("cluster") && html`<div class="actions">
         <${Act} title="Drain" applies=${!isDrained} method="PATCH" target=${path`perdure/nodes/${name}/drain`} onDone=${data.reload}
           question=${drainQuestion(node)} />
