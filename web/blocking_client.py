@@ -16,11 +16,13 @@ from math import inf
 from typing import TypeVar
 
 from perdure.core.clock import SystemClock
+from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.keep_alive import keep_alive_options
 from perdure.core.limits import CONNECT_TIMEOUT_MS, KIB
 from perdure.web.ack_timeout import ACK_TIMEOUT_MS, UNACKNOWLEDGED, AckTimeout
 from perdure.web.buffered_response import WholeResponse, timed_out
+from perdure.web.client_limits import CONNECTION_LIFETIME_MS, draw_lifetime_s
 from perdure.web.codec_interface import Body, Broken, End, Headers, ResponseHead
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.request_stream import Origin, StreamFailure
@@ -31,6 +33,7 @@ from perdure.web.tls_files import CurrentContext
 BLOCKING_IDLE_CONNECTIONS_MAX = 32
 # Each read allocates this much. Larger blocks would need their own memory mapping.
 _READ_BYTES_MAX = 64 * KIB
+_ENTROPY = SystemEntropy()
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -97,6 +100,10 @@ class BlockingHttpClient:
         _close_all(self._idle)
 
     def _take_idle(self) -> "_Connection | None":
+        # The most recently used connection is taken first, so the others may never get their turn.
+        with suppress(IndexError):
+            while self._idle[0].is_expired():
+                self._idle.popleft().sock.close()
         while True:
             try:
                 connection = self._idle.pop()
@@ -138,10 +145,15 @@ class _Connection:
         self._pid = os.getpid()
         self._stream = 0
         self._ack_timeout = AckTimeout(sock, ACK_TIMEOUT_MS)
+        lifetime_s = draw_lifetime_s(CONNECTION_LIFETIME_MS, _ENTROPY)
+        self._expires_at = SystemClock.monotonic() + lifetime_s
+
+    def is_expired(self) -> bool:
+        return SystemClock.monotonic() >= self._expires_at
 
     def is_usable(self) -> bool:
-        """Returns whether an idle connection is this process's, still open, and silent."""
-        if self._pid != os.getpid():
+        """Returns whether an idle connection is this process's, unexpired, open and silent."""
+        if self._pid != os.getpid() or self.is_expired():
             return False
         self.sock.settimeout(0)
         try:

@@ -95,7 +95,7 @@ class ClientConnection(asyncio.Protocol):
         self._ping_timer: asyncio.TimerHandle | None = None
         self._resume_timer: asyncio.TimerHandle | None = None
         self._ack_timer: asyncio.TimerHandle | None = None
-        self.is_suspect = False  # True if its machine may have vanished, which retires it.
+        self.is_dismissed = False  # True if its pool has retired it.
         self.is_responsive = True  # False while a ping is overdue.
         self.is_closed = False
         # These describe the worker if it opened the connection to us. See ``Arrival``.
@@ -131,7 +131,7 @@ class ClientConnection(asyncio.Protocol):
         """Returns whether the connection has permanently stopped accepting new streams."""
         return (
             self.is_closed
-            or self.is_suspect
+            or self.is_dismissed
             or self.opened_count >= self._limits.requests_per_connection_max
             or len(self._reset_streams) >= limits.RESETS_PER_CONNECTION_MAX
             or not self.codec.is_reusable()

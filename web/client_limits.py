@@ -3,11 +3,16 @@
 import msgspec
 
 from perdure.core import limits
+from perdure.core.entropy import Entropy
 
 # The retry delay if all connections are in use and opening another one has failed.
 CONNECT_RETRY_MS = 1_000
 # A connection without requests is closed after this time.
 CONNECTION_IDLE_MS = 300_000
+# The SDK's clients use a connection for at most this long, because a load balancer can only choose
+# a node for a new one. Many load balancers also close a connection that is idle for longer.
+CONNECTION_LIFETIME_MS = 60_000
+_LIFETIME_JITTER = 0.25
 # Maximum number of connections to one origin.
 CONNECTIONS_PER_ORIGIN_MAX = 1_024
 
@@ -21,6 +26,8 @@ class ClientLimits(msgspec.Struct, frozen=True):
     keep_alive_timeout_ms: int = limits.KEEP_ALIVE_TIMEOUT_MS
     idle_ms: int = CONNECTION_IDLE_MS
     connect_retry_ms: int = CONNECT_RETRY_MS
+    lifetime_ms: int | None = None
+    """The maximum time for which a connection accepts new requests. Open ones always finish."""
     pause_ms_max: int | None = None
     """How long output may wait for a flush before the connection is aborted instead.
 
@@ -37,3 +44,8 @@ class ClientLimits(msgspec.Struct, frozen=True):
     """How long a TCP ACK may be overdue before the peer is considered gone. See ``AckTimeout``."""
     read_rest_ms: int = 0
     """The delay between reads of a busy connection, or 0 for none. See ``ReadRests``."""
+
+
+def draw_lifetime_s(lifetime_ms: int, entropy: Entropy) -> float:
+    """Returns a lifetime with jitter, so that connections opened together don't expire together."""
+    return (lifetime_ms - entropy.jitter(lifetime_ms * _LIFETIME_JITTER)) / 1000

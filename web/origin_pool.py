@@ -13,7 +13,7 @@ from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import STREAMS_BEFORE_SETTINGS_MAX
 from perdure.web.client_connection import ClientConnection
-from perdure.web.client_limits import ClientLimits
+from perdure.web.client_limits import ClientLimits, draw_lifetime_s
 from perdure.web.client_tls import ClientTls
 from perdure.web.codec_interface import ClientCodec
 from perdure.web.name_resolution import Resolve
@@ -24,6 +24,9 @@ CodecFactory = Callable[[str, bool], ClientCodec]
 """Creates a codec, given the HTTP version and whether the connection uses TLS."""
 
 _PAUSE_CHECKS = 4  # The number of checks per ``pause_ms_max``.
+# Busy HTTP/2 connections don't expire while this many retired ones are still open. Otherwise, one
+# long request per connection would eventually use up the pool.
+RETIRED_CONNECTIONS_MAX = 16
 
 
 class ClientStatistics(msgspec.Struct, frozen=True):
@@ -80,6 +83,7 @@ class Pool:
         self._running_at = 0.0  # when this process was last seen running
         self._pause_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
+        self._expiry_timers: dict[ClientConnection, asyncio.TimerHandle] = {}
 
     def submit(self, stream: RequestStream) -> None:
         """Opens the stream on an available connection, or queues it until one has capacity."""
@@ -117,7 +121,9 @@ class Pool:
             self._connections.discard(connection)
             self._closed_statistics += _statistics_of(connection, lost=1)
         self._ready.pop(connection, None)
-        if connection.is_unused and not connection.is_suspect:
+        if (timer := self._expiry_timers.pop(connection, None)) is not None:
+            timer.cancel()
+        if connection.is_unused and not connection.is_dismissed:
             # Reconnecting immediately would overload a peer that closes every new connection.
             self._on_connect_failed(connection.close_reason)
         else:
@@ -162,6 +168,23 @@ class Pool:
         self._connections.add(connection)
         self._connected += 1
         self._version = connection.codec.http_version
+        self._schedule_expiry(connection)
+
+    def _schedule_expiry(self, connection: ClientConnection) -> None:
+        if (lifetime_ms := self._context.limits.lifetime_ms) is not None:
+            self._expiry_timers[connection] = asyncio.get_running_loop().call_later(
+                draw_lifetime_s(lifetime_ms, self._context.entropy), self._expire, connection
+            )
+
+    def _expire(self, connection: ClientConnection) -> None:
+        if (
+            connection.stream_count
+            and connection.codec.http_version != "HTTP/1.1"
+            and sum(each.is_retired() for each in self._connections) >= RETIRED_CONNECTIONS_MAX
+        ):
+            self._schedule_expiry(connection)
+        else:
+            _dismiss(connection)
 
     def _retire_connections(self) -> None:
         """Sends further requests over new connections, and lets those in progress finish.
@@ -170,9 +193,7 @@ class Pool:
         would use up its attempts on them.
         """
         for connection in list(self._connections):
-            connection.is_suspect = True
-            if not connection.is_closed and connection.stream_count == 0:
-                connection.close()
+            _dismiss(connection)
 
     def _watch_for_pause(self) -> None:
         """Starts a timer that detects process stalls and suspensions while streams are queued."""
@@ -319,6 +340,13 @@ class Pool:
     def _fail_waiting(self, failure: StreamFailure) -> None:
         failed, self._waiting = self._waiting, deque()
         notify_all(failed, lambda waiting: waiting[0].fail(failure))
+
+
+def _dismiss(connection: ClientConnection) -> None:
+    """Retires a connection. If it is in use, ``on_capacity`` closes it after its last stream."""
+    connection.is_dismissed = True
+    if not connection.is_closed and connection.stream_count == 0:
+        connection.close()
 
 
 def _statistics_of(connection: ClientConnection, lost: int = 0) -> ClientStatistics:

@@ -18,7 +18,11 @@ from perdure.core.entropy import SystemEntropy
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.web.ack_timeout import ACK_TIMEOUT_MS
-from perdure.web.client_limits import CONNECTIONS_PER_ORIGIN_MAX, ClientLimits
+from perdure.web.client_limits import (
+    CONNECTION_LIFETIME_MS,
+    CONNECTIONS_PER_ORIGIN_MAX,
+    ClientLimits,
+)
 from perdure.web.client_tls import ClientTls
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
@@ -62,7 +66,7 @@ class LoopPools:
         if pool is None or pool.is_retired:
             check_outside_handler("Client")
             make_codec = partial(make_client_codec, "auto")
-            limits = ClientLimits(ack_timeout_ms=ACK_TIMEOUT_MS)
+            limits = ClientLimits(ack_timeout_ms=ACK_TIMEOUT_MS, lifetime_ms=CONNECTION_LIFETIME_MS)
             http = HttpClient(make_codec, _ENTROPY, limits=limits, tls=self._tls)
             pool = self._pools[key] = LoopPool(http)
         return pool

@@ -13,15 +13,18 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
 import uvloop
 from tests.support.polling import until, wait_for
+from tests.support.skipping_loop import SkippingLoop, skip
 
 from perdure import Client, OutsideStep, Service, SyncClient, TerminalError, Unreachable
 from perdure.core.entropy import SystemEntropy
 from perdure.sdk.client import loop_pools, started
 from perdure.testing import Durable
+from perdure.web import blocking_client
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import ClientLimits, HttpClient
 
@@ -174,6 +177,55 @@ def test_connection_is_reused_until_the_server_closes_it(server):
         server.sockets[-1].shutdown(socket.SHUT_RDWR)
         order.cancel()  # this is never retried, so it must not use the closed connection
     assert server.ports[0] == server.ports[1] != server.ports[2]
+
+
+def test_async_client_replaces_its_connections_within_a_minute(server):
+    async def call() -> None:
+        async with Client(server.url) as client:
+            await asyncio.gather(client.call(count), client.call(count))
+            await skip(60)
+            await asyncio.to_thread(wait_until_disconnected, server)
+            assert await client.call(count) == await client.call(count) == 7
+
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
+        runner.run(call())
+    assert len(set(server.sockets)) == 3
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The blocking client's clock, which stands still until the test sets ``now``."""
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(blocking_client, "SystemClock", clock)
+    return clock
+
+
+def test_blocking_client_replaces_its_connection_within_a_minute(server, clock):
+    with SyncClient(server.url) as client:
+        for clock.now in (0, 44, 60, 104):
+            client.invocation(count, "inv_1").cancel()  # this is never retried
+    first, second, third, fourth = server.sockets
+    assert first is second is not third is fourth
+
+
+@pytest.mark.parametrize("is_wait_last", [True, False])
+def test_blocking_client_closes_an_expired_connection_after_its_wait(server, clock, is_wait_last):
+    server.delays = [600]
+    with SyncClient(server.url) as client, ThreadPoolExecutor(1) as thread:
+        wait = thread.submit(client.call, count)
+        wait_for(lambda: not server.delays)
+        clock.now = 30
+        client.call(count)
+        if is_wait_last:
+            clock.now = 60
+        server.is_stopping.set()
+        assert wait.result() == 7
+        if not is_wait_last:  # the older connection ends up behind the newer one
+            client._client._transport._connections._idle.rotate()
+            clock.now = 60
+        client.call(count)
+        assert server.sockets[2] is server.sockets[1]
+        wait_for(lambda: server.sockets[0].fileno() == -1)
 
 
 def test_threads_share_a_client(server):
