@@ -100,6 +100,11 @@ class Process:
         """Returns the CPU time of the child's threads, more exactly than ``cpu_seconds``."""
         return _cpu_ns(self.pid)
 
+    def main_thread_faults(self) -> int:
+        """Returns the major page faults of the child's main thread, which runs its event loop."""
+        stat = Path(f"/proc/{self.pid}/task/{self.pid}/stat").read_text()
+        return int(stat.rsplit(")", 1)[1].split()[9])
+
     def children_cpu_ns(self, without: str = "") -> int:
         """Returns the CPU time of the child's running descendants, measured like ``cpu_ns``.
 

@@ -60,8 +60,15 @@ class Snapshot(Protocol):
 class KeyValueStore(Protocol):
     """An ordered map of bytes to bytes with atomic, durable commits."""
 
+    can_prefetch: bool
+    """Whether ``prefetch`` has any effect, as of the last ``refresh``."""
+
     def get(self, key: bytes) -> bytes | None:
         """Returns a key's value as of the last ``refresh``, or None if the key doesn't exist."""
+        ...
+
+    def prefetch(self, key: bytes) -> None:
+        """Starts to read what a later ``get`` of this key will need, without waiting for it."""
         ...
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:

@@ -21,6 +21,23 @@ class Mapping(NamedTuple):
         """Sets whether a page fault, on any thread, also reads the surrounding pages."""
         self.advise(mmap.MADV_NORMAL if is_enabled else mmap.MADV_RANDOM)
 
+    def request(self, offset: int, size: int) -> bool:
+        """Returns whether a range is in the page cache. If not, the kernel starts to read it."""
+        if offset + size > self.size:
+            return False
+        start = offset - offset % mmap.PAGESIZE
+        pages = Mapping(self.address + start, offset + size - start)
+        states = ctypes.create_string_buffer(-(-pages.size // mmap.PAGESIZE))
+        has_failed = _mincore()(pages.address, pages.size, states)
+        if not has_failed and all(state & 1 for state in states.raw):
+            return True
+        pages.advise(mmap.MADV_WILLNEED)
+        return False
+
+    def read(self, offset: int, size: int) -> bytes:
+        """Copies a range for which ``request`` has returned True."""
+        return ctypes.string_at(self.address + offset, size)
+
     def advise(self, advice: int) -> bool:
         """Calls ``madvise``, and returns whether the kernel accepted the advice."""
         return not _libc().madvise(
@@ -61,3 +78,10 @@ def release_mapped_pages(path: Path) -> int:
 @cache
 def _libc() -> Any:
     return ctypes.CDLL(None)
+
+
+@cache
+def _mincore() -> Any:
+    """Returns ``mincore``. It keeps the GIL, which can take milliseconds to get back."""
+    signature = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p)
+    return signature(("mincore", _libc()))

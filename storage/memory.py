@@ -142,12 +142,17 @@ class MemoryStore:
     Each commit makes a shallow copy of all entries, which is fast enough for up to a few million.
     """
 
+    can_prefetch = False
+
     def __init__(self, tables: MemoryTables | None = None) -> None:
         self.tables = tables or MemoryTables()
         self._visible = self.tables.rows
 
     def get(self, key: bytes) -> bytes | None:
         return self._visible.values.get(key)
+
+    def prefetch(self, key: bytes) -> None:
+        """Does nothing, because all rows are in memory."""
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         value = self.get(key)

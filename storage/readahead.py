@@ -5,6 +5,8 @@ values, but a small lookup needs one page, and the others would push useful page
 """
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -47,6 +49,12 @@ class Readahead:
             mappings, self._mappings, self.is_attached = self._mappings, [], False
             for mapping in mappings:
                 mapping.set_readahead(is_enabled=True)
+
+    @contextmanager
+    def borrow_map(self) -> "Iterator[Mapping | None]":
+        """Yields the attached map, if any, and keeps ``detach`` waiting in the meantime."""
+        with self._lock:
+            yield self._mappings[0] if self._mappings else None
 
     def hold(self) -> None:
         """Keeps readahead on until a matching call to ``release``."""

@@ -70,13 +70,12 @@ class _Node(Program):
         return self.cache.wrap(command), environment
 
     def read_counters(self) -> list[float]:
-        pid, tables = self.measured[0].pid, self.tables.read_traffic()
-        main_thread = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+        tables = self.tables.read_traffic()
         return [
             tables.writes,
             tables.reads,
             tables.bytes_read / 1e3,
-            int(main_thread[9]),
+            self.measured[0].main_thread_faults(),
             tables.bytes_written / 1e3,
             self.log.read_traffic().writes,
         ]

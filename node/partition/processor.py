@@ -30,8 +30,15 @@ from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.actions import Action, Outcome
 from perdure.engine.commands.apply_version import APPLY_VERSION
-from perdure.engine.commands.commands import Command, CompareTables, decode_command
+from perdure.engine.commands.commands import (
+    Command,
+    CompareTables,
+    FireTimers,
+    Invoke,
+    decode_command,
+)
 from perdure.engine.state_machine import Origin, StateMachine
+from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.partition_store import Flush, PartitionStore
 from perdure.storage.kv_store import MapFull, Snapshot
 from perdure.storage.wal_format import ProducerKind, Record
@@ -220,6 +227,14 @@ class Processor:
         )
         self._drain()
 
+    def prefetch(self, command: Command) -> None:
+        """Starts to read the rows of invocations that applying a command will look up."""
+        if type(command) is Invoke:
+            self.store.invocations.prefetch(command.id)
+        elif type(command) is FireTimers:
+            for key in command.keys:
+                self.store.invocations.prefetch(split_timer_key(key)[2])
+
     def abandon(self) -> list[Proposed]:
         """Returns the proposals that are committed but not applied, and drops their callbacks.
 
@@ -311,6 +326,8 @@ class Processor:
         if self._is_applying:
             # Re-entered from a callback of the loop below, which will pick up the new records.
             return
+        if self.store.kv_store.can_prefetch and len(self._committed) > 1:
+            self._prefetch_slice()
         self._is_applying = True
         budget = APPLY_BYTES_PER_ITERATION
         try:
@@ -332,6 +349,15 @@ class Processor:
         self._schedule_flush()
         if self._apply_waiters and not self._committed:
             self._report_applied()
+
+    def _prefetch_slice(self) -> None:
+        """Lets the records that are about to be applied wait for the disk together."""
+        budget = APPLY_BYTES_PER_ITERATION
+        for _, _, record, proposed in self._committed:
+            self.prefetch(proposed.command)
+            budget -= len(record.payload) + _RECORD_OVERHEAD_BYTES
+            if budget <= 0:  # More requests could fill the disk's queue, and block the event loop.
+                return
 
     def _report_applied(self) -> None:
         callbacks, self._apply_waiters = self._apply_waiters, []

@@ -12,6 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
+from tests.support.polling import wait_for
 from tests.support.sorted_runs import directory_of
 
 from perdure.storage import lmdb_draining, lmdb_store, madvise
@@ -93,6 +94,23 @@ def test_small_lookup_reads_only_its_path_through_the_tree(store: LmdbStore, col
     assert cold(lambda: store.peek(key, bytes)).pages <= _FIRST_LOOKUP_PAGES
     assert cold(lambda: store.first_key(key, b"\2")).pages <= _TREE_PAGES
     assert store.get(key) == store.peek(key, bytes) == value
+
+
+def test_lookup_reads_nothing_after_a_prefetch(store: LmdbStore, cold) -> None:
+    key = _ROWS[1500][0]
+
+    def is_path_cached() -> bool:  # Each prefetch gets one page further.
+        store.prefetch(key)
+        return store._prefetcher._hit_count > 0
+
+    store.prefetch(key)  # loads its code
+    store.get(key)  # LMDB starts each search by looking at the last one's leaf.
+    reads = cold(lambda: wait_for(is_path_cached, what="the pages to be read"))
+    assert 0 < reads.pages <= _TREE_PAGES + 2  # the other meta page, and the next leaf
+    assert reads.faults == 0
+    before = _reads_so_far()
+    store.get(key)
+    assert _reads_so_far() == before
 
 
 def test_short_scan_reads_only_its_pages(store: LmdbStore, cold) -> None:
@@ -205,6 +223,12 @@ def test_snapshot_keeps_readahead_when_the_map_grows(store: LmdbStore, tmp_path:
         store.refresh()
         assert _has_readahead(tmp_path)
     assert not _has_readahead(tmp_path)
+
+
+def test_large_file_has_no_readahead_from_the_start(store: LmdbStore, tmp_path: Path) -> None:
+    store.close()
+    with closing(LmdbStore(tmp_path)):
+        assert not _has_readahead(tmp_path)
 
 
 def test_small_file_keeps_readahead(tmp_path: Path) -> None:

@@ -26,12 +26,13 @@ _STATES = {State.DRAINING: "started in a drain", State.BETWEEN_DRAINS: "started 
 
 
 class _Turn(NamedTuple):
-    """Reads and writes are per call."""
+    """Reads, writes and faults are per call."""
 
     rate: float
     p99_ms: float
     reads: float
     writes: float
+    faults: float
     is_draining: bool
 
 
@@ -47,7 +48,11 @@ _TRAFFIC = (
     _Figure(f"Reads per call, {_CALLERS} callers", "reads"),
 )
 _BUSY = (_Figure(_RATE, "rate", Target(0.9, is_upper_bound=False)), *_TRAFFIC)
-_COLD = (_Figure(_RATE, "rate", Target(0.8, is_upper_bound=False)), *_TRAFFIC)
+_COLD = (
+    _Figure(_RATE, "rate", Target(0.8, is_upper_bound=False)),
+    *_TRAFFIC,
+    _Figure("Page faults on the event loop per call", "faults"),
+)
 _PACED = (
     _Figure(f"99th percentile at {_CALLS_PER_S} calls a second, ms", "p99_ms", Target(1.25)),
     _Figure(f"Writes per call at {_CALLS_PER_S} calls a second", "writes", Target(1.1)),
@@ -115,7 +120,8 @@ def _busy_load(run: Comparison, side: Side, seconds: float) -> Load:
 
 def _take_turn(run: Comparison, side: Side, load: Load) -> _Turn:
     assert isinstance(side.system, Program)
-    before = side.volume.read_traffic()
+    server = side.system.measured[0]
+    before, faults = side.volume.read_traffic(), server.main_thread_faults()
     (outcome,) = run.drive(load)
     flush(side.system)
     after = side.volume.read_traffic()
@@ -124,6 +130,7 @@ def _take_turn(run: Comparison, side: Side, load: Load) -> _Turn:
         outcome.quantile_ms(0.99),
         (after.reads - before.reads) / outcome.answered,
         (after.writes - before.writes) / outcome.answered,
+        (server.main_thread_faults() - faults) / outcome.answered,
         count_draining(side.volume.path) > 0,
     )
 
@@ -132,7 +139,7 @@ def _make_rows(figures: Sequence[_Figure], turns: Sequence[Sequence[_Turn]]) -> 
     for what, field, target in figures:
         new, *full = ([getattr(turn, field) for turn in side] for side in turns)
         for state, values in zip(_STATES.values(), full, strict=True):
-            baseline = ("", ()) if field == "reads" else ("A new node", new)
+            baseline = ("", ()) if field in ("reads", "faults") else ("A new node", new)
             yield Row(f"{what}, {state}", values, *baseline, target)
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from tests.simulation.harness.environment.loop import SimLoop, run
@@ -14,7 +15,14 @@ from perdure.core.errors import OutcomeUnknown, PartitionUnavailable, PerdureErr
 from perdure.core.ids import make_invocation_id, partition_of
 from perdure.core.limits import OUTBOX_ERA_COUNT, TIMERS_PER_RECORD_MAX
 from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
-from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox, encode_command
+from perdure.engine.commands.commands import (
+    AdoptRules,
+    FireTimers,
+    Invoke,
+    Kill,
+    TrimOutbox,
+    encode_command,
+)
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.outcomes import KILLED
 from perdure.engine.tables.coalescing import CoalescingOptions
@@ -26,9 +34,10 @@ from perdure.engine.tables.invocations import (
     SourceKind,
     Target,
 )
+from perdure.engine.tables.keys import timer_key
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
-from perdure.engine.tables.timers import Outgoing, inbound_counter
+from perdure.engine.tables.timers import Outgoing, TimerKind, inbound_counter
 from perdure.engine.tables.unique import OnConflict
 from perdure.node.invoker.capacity.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.partition.leader import Leader
@@ -369,6 +378,32 @@ def test_timers_that_wait_for_room_are_reported_until_they_have_fired(
         assert {type(local.processor.store.invocations.get(id)) for id in ids} == {Completed}
         assert (leader.statistics().overdue_timers, leader.statistics().timer_delay_ms) == (0, 0)
         assert not dict(leader.timers.longest_waits())
+        await life.host.close()
+
+    run(1, work)
+
+
+def test_rows_are_prefetched_while_their_records_are_synced() -> None:
+    target = Target("Service", "handler", None, HandlerKind.SERVICE)
+    source, entry = Source(SourceKind.INGRESS), input_entry([], b"")
+    call, message = (
+        Invoke(make_invocation_id(0, number), target, source, None, 0, None, 0, 0, entry)
+        for number in (1, 2)
+    )
+    timers = FireTimers([timer_key(1, TimerKind.EXPIRE_COMPLETION, call.id, 0)])
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local = life.host.partitions[0]
+        local.processor.store.kv_store.can_prefetch = True
+        prefetch = local.processor.prefetch = Mock(wraps=local.processor.prefetch)
+        applied_lsn = local.processor.store.applied_lsn
+        local.leader.propose(call, 0, _ignore)
+        local.leader.receive(1, 1, Outgoing(0, encode_command(message)))
+        local.leader._fire(timers.keys, lambda: None)
+        assert [each.args[0] for each in prefetch.mock_calls] == [call, message, timers]
+        assert local.processor.store.applied_lsn == applied_lsn
         await life.host.close()
 
     run(1, work)
