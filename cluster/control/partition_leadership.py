@@ -68,6 +68,8 @@ class ReplicaPositions(msgspec.Struct, frozen=True):
     applied_epoch: int = 0
     tables_generation: int = 0
     hashing_lsn: int = 0
+    # True if a replica of the segment that this node writes has been sealed.
+    is_partly_sealed: bool = False
 
 
 class Replica(Protocol):
@@ -232,7 +234,8 @@ class PartitionLeaderships:
         """
         now = self._now()
         for slot in [*self._slots.values()]:
-            slot.core.on_progress(slot.replica.positions().stalled_ms)
+            positions = slot.replica.positions()
+            slot.core.on_progress(positions.stalled_ms, is_partly_sealed=positions.is_partly_sealed)
             draw = self._entropy.bits(_DRAW_BITS) / (1 << _DRAW_BITS)
             self._perform(slot, slot.core.tick(now, draw))
         self._report(own)

@@ -138,6 +138,7 @@ class SegmentLog(Generic[C]):
         self._now = _no_time if sender is None else sender.clock.monotonic
         self._core.prefer_replicas(followers())
         self.on_problem: Callable[[ReplicaProblem], None] = _ignore
+        self.is_partly_sealed = False  # True once any replica has reported a seal.
         self._server = server
         self._batcher = batcher
         self._on_committed = on_committed
@@ -444,7 +445,9 @@ class SegmentLog(Generic[C]):
             self._wake_drain()
             self._on_stopped(event.reason)
         else:
-            if isinstance(event, ReplicaLost):
+            if isinstance(event, ReplicaSealed):
+                self.is_partly_sealed = True
+            elif isinstance(event, ReplicaLost):
                 log.error(
                     "log.replica.lost",
                     partition=self.params.partition,

@@ -12,6 +12,9 @@ controller's and the nominee's.
 To an isolated node, every leader appears to be gone, and its claims succeed as soon as the network
 heals. A node therefore checks again between claiming and sealing (``check_claim``).
 
+A takeover can also be abandoned after sealing only some replicas. The leader could still commit,
+but not after losing another replica, so it finishes that takeover itself.
+
 A node leads only after it has applied its own announcement (I-14), and only in the epoch of the
 segment that it opened. The epochs in which it leads strictly increase.
 """
@@ -226,6 +229,7 @@ class LeadershipCore:
         self._nominated_until = 0
         self._isolated_since: int | None = None
         self._stalled_ms = 0
+        self._is_partly_sealed = False
         self._is_paused = False
         self._draining_to = me.node
         self._draining_until = 0
@@ -475,13 +479,9 @@ class LeadershipCore:
 
         If the leader's latest report shows it leading, this also resets its silence timeout.
         """
-        opened, claim = segment_chain.open_segment(self.meta), self.meta.claim
-        # A takeover is in progress. Give it time, or the claimants would keep superseding each
-        # other and none would finish.
-        if claim is not None and (opened is None or claim.epoch > opened.epoch):
-            is_young = now - self._claim_seen_at < CLAIM_TIMEOUT_MS
-            if is_young and claim.writer != self._me and not self._is_abandoned(claim):
-                return None
+        if self._is_takeover_in_progress(now):
+            return None
+        opened = segment_chain.open_segment(self.meta)
         if opened is None:
             return "never led"
         writer = opened.writer
@@ -498,6 +498,18 @@ class LeadershipCore:
             self._leader_seen_at = now
         return "leader silent" if now - self._leader_seen_at >= CLAIM_TIMEOUT_MS else None
 
+    def _is_takeover_in_progress(self, now: int) -> bool:
+        """Returns whether another node has a recent claim that it is still pursuing.
+
+        It must be given time, or the claimants would keep superseding each other and none would
+        finish.
+        """
+        opened, claim = segment_chain.open_segment(self.meta), self.meta.claim
+        if claim is None or (opened is not None and claim.epoch <= opened.epoch):
+            return False
+        is_young = now - self._claim_seen_at < CLAIM_TIMEOUT_MS
+        return is_young and claim.writer != self._me and not self._is_abandoned(claim)
+
     def _is_abandoned(self, claim: Claim) -> bool:
         """Returns whether the node that made ``claim`` is gone or reports having given it up."""
         if self._detector.is_gone(claim.writer):
@@ -509,9 +521,13 @@ class LeadershipCore:
 
     # --- Leading --------------------------------------------------------------------------------
 
-    def on_progress(self, stalled_ms: int) -> None:
-        """Records how long commits have been stalled. Pass 0 if they are making progress."""
+    def on_progress(self, stalled_ms: int, *, is_partly_sealed: bool = False) -> None:
+        """Records how long commits have been stalled, and whether any replica has been sealed.
+
+        ``stalled_ms`` is 0 if commits are making progress.
+        """
         self._stalled_ms = stalled_ms
+        self._is_partly_sealed = is_partly_sealed
 
     def on_log_stopped(self, reason: str) -> list[Effect]:
         """Steps down because the segment was sealed or its replicas reject this writer."""
@@ -547,21 +563,34 @@ class LeadershipCore:
         """Runs the periodic checks for the replica's current state.
 
         A leader that is cut off or can't commit pauses, and eventually steps down. It also steps
-        down if a handover takes too long. A node that stays isolated abandons its takeover, and a
-        follower may claim the partition if it is vacant.
+        down if a handover takes too long, or to replace a segment that was left partly sealed. A
+        node that stays isolated abandons its takeover, and a follower may claim the partition if it
+        is vacant.
         """
         if not self._detector.is_isolated:
             self._isolated_since = None
         elif self._isolated_since is None:
             self._isolated_since = now
         if self.state in _WRITING:
-            return self._check_cut_off(now)
+            return self._replace_sealed_segment(now) or self._check_cut_off(now)
         if self.state in _TAKING_OVER:
             if self._isolated_ms(now) < CUT_OFF_RESIGN_MS:
                 return []
             self._back_off(now)
             return [Abandon(), *self._match_replica_sets()]
         return self._claim_if_vacant(now, draw)
+
+    def _replace_sealed_segment(self, now: int) -> list[Effect]:
+        """Finishes a takeover that another node abandoned after sealing some of the replicas.
+
+        The leader doesn't drain first, because the unsealed replicas may be unable to commit.
+        """
+        # Until the register shows the other node's claim, a claim of our own would fail.
+        is_claimed = self.meta.epoch > self.epoch
+        if not self._is_partly_sealed or not is_claimed or self._is_takeover_in_progress(now):
+            return []
+        effects = self.on_log_stopped("a takeover was left unfinished")
+        return [*effects, *self.on_nominated(now, self.meta.epoch)]
 
     def _check_cut_off(self, now: int) -> list[Effect]:
         cut_ms = max(self._stalled_ms, self._isolated_ms(now))
@@ -583,5 +612,6 @@ class LeadershipCore:
         self._resigned_epoch = self.epoch
         self._is_paused = False
         self._stalled_ms = 0
+        self._is_partly_sealed = False
         self.state = ReplicaState.FOLLOWING
         return [StepDown(self._resigned_epoch, reason)]

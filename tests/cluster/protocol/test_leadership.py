@@ -338,6 +338,34 @@ def test_leader_without_commits_pauses_then_steps_down() -> None:
     assert harness.wait(1) == [TakeOver(1, "leader resigned")]
 
 
+_UNFINISHED = [StepDown(1, "a takeover was left unfinished"), TakeOver(2, "leader resigned")]
+
+
+def test_leader_finishes_a_takeover_whose_claimant_is_gone() -> None:
+    harness = LeadershipHarness().start_leading()
+    harness.core.on_progress(0, is_partly_sealed=True)
+    assert harness.wait(1) == []  # It hasn't seen the claim yet.
+    harness.read_register(harness.claim_for(make_writer(2)))
+    assert harness.wait(1) == []
+    harness.end_node(2)
+    assert harness.wait(1) == _UNFINISHED
+
+
+def test_leader_finishes_a_takeover_that_has_timed_out() -> None:
+    harness = LeadershipHarness().start_leading()
+    harness.read_register(harness.claim_for(make_writer(2)))
+    harness.core.on_progress(0, is_partly_sealed=True)
+    assert harness.wait(CLAIM_TIMEOUT_MS - 1) == []
+    assert harness.wait(1) == _UNFINISHED
+
+
+def test_leader_ignores_an_abandoned_claim_that_sealed_nothing() -> None:
+    harness = LeadershipHarness().start_leading()
+    harness.read_register(harness.claim_for(make_writer(2)))
+    harness.end_node(2)
+    assert harness.wait(CLAIM_TIMEOUT_MS) == []
+
+
 def _isolate(harness: LeadershipHarness) -> None:
     for _ in range(20):
         harness.detector.tick(0)
