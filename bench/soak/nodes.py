@@ -1,6 +1,7 @@
 """The cluster of deploy/compose.yaml in namespaces, with a program and with its data on disk."""
 
 import asyncio
+import os
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -44,6 +45,10 @@ class SoakCluster(ClusterView):
         self._program = folder / "program" / "orders.py"
         self._program.parent.mkdir()
         compose = read_services(known_images=IMAGES)
+        # The nodes can't write to the checkout, and would compile all modules at every start.
+        self._bytecode = folder / "bytecode"
+        self._bytecode.mkdir()
+        os.chown(self._bytecode, compose[names[0]].user, -1)
         services = {name: self._with_program(compose[name], node_count > 1) for name in names}
         services["store"] = replace(compose["store"], ports=((S3, S3),))
         self.machine = Machine(folder, services, seed=seed, disk_bytes=None, publish=False)
@@ -144,5 +149,6 @@ class SoakCluster(ClusterView):
                 FOLDER_VARIABLE: str(self.heaps),
                 "SOAK_LEDGER": str(self.ledger),
                 "PYTHONPATH": str(ROOT),
+                "PYTHONPYCACHEPREFIX": str(self._bytecode),
             },
         )
