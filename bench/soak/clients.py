@@ -42,10 +42,16 @@ class Load:
         self.completed = 0
         self.latencies = array("d")
         """In seconds, for the orders that a client waited for, in order of completion."""
+        self._starts = array("d")  # of the same orders
         self._clients = list(clients)
         self._sync_calls = sync_calls
         self._timeline = timeline
         self._numbers = itertools.count()
+
+    def list_timed_calls(self) -> list[tuple[float, float]]:
+        """Returns the start and end of each call in ``latencies``, on the monotonic clock."""
+        timed = zip(self._starts, self.latencies, strict=True)
+        return [(start, start + seconds) for start, seconds in timed]
 
     async def choose_rate(self) -> float:
         """Measures how many calls per second the system can complete, and returns half of that."""
@@ -113,6 +119,7 @@ class Load:
                     started = time.monotonic()
                     self.accepted[account][name] = await call(place, name, account, "nothing")
                     self.latencies.append(time.monotonic() - started)
+                    self._starts.append(started)
                 elif kind == 2:
                     await client.send(place, name, account, "timer")
                     self.accepted[account][name] = None

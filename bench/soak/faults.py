@@ -4,7 +4,7 @@ import asyncio
 import os
 import random
 import signal
-from collections import Counter
+import time
 from contextlib import suppress
 
 from tests.system.chaos.faults import CUT_SECONDS, FAULTS, FaultContext, rejoin_and_replace
@@ -12,6 +12,7 @@ from tests.system.process.driver import pause
 
 from bench.soak.clients import HUNG_SECONDS
 from bench.soak.nodes import SoakCluster
+from bench.soak.periods import Span
 from bench.soak.usage import group_processes
 
 _CALM_SECONDS = 30.0
@@ -25,8 +26,8 @@ _CLUSTER_WIDE = ("loss", "delay", "store-outage", "deploy", "deploy")
 _SINGLE_NODE = ("short-freeze", "kill-workers", "loss", "store-outage", "deploy")
 
 
-async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[str]:
-    """Injects faults until ``done`` is set, and returns how often each was injected."""
+async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> dict[Span, str]:
+    """Injects faults until ``done`` is set. Returns their names, by start and time of healing."""
     faults = FAULTS | {
         "restart": lambda _: cluster.restart(cluster.victim),
         "vanish": _vanish,
@@ -36,19 +37,21 @@ async def inject_faults(cluster: SoakCluster, done: asyncio.Event) -> Counter[st
         "deploy": lambda _: cluster.deploy(),
     }
     names = [*_RESTARTING, *_DISRUPTING, *_CLUSTER_WIDE] if len(cluster.nodes) > 1 else _SINGLE_NODE
-    dice, injected, pending = random.Random(cluster.options.seed), Counter[str](), list[str]()
+    dice, injected, pending = random.Random(cluster.options.seed), dict[Span, str](), list[str]()
+    await pause(done, _CALM_SECONDS)
     while not done.is_set():
         pending = pending or dice.sample(names, len(names))
         name = pending.pop()
         cluster.victim = dice.choice(cluster.nodes[1:] if name in _RESTARTING else cluster.nodes)
         context = FaultContext(cluster, 0, cluster.timeline.folder)  # It strikes only once.
         context.dice = dice
-        injected[name] += 1
+        started = time.monotonic()
         cluster.timeline.note(name if name in _CLUSTER_WIDE else f"{name} of {cluster.victim.name}")
         with cluster.timeline.recording("recovery", name):
             async with asyncio.timeout(_FAULT_SECONDS_MAX):
                 await faults[name](context)
                 await cluster.wait_healed()
+        injected[started, time.monotonic()] = name
         await pause(done, _CALM_SECONDS)
     return injected
 

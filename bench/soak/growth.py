@@ -29,15 +29,18 @@ MARGINS = {
 _COMPARED_WITH_MEDIAN = ("log records", "node-1 server MB")
 
 Sample = dict[str, float]
-"""Values by column. Whatever a fault has made unreachable is missing, except for ``_TOTALS``."""
+"""Values by column. Whatever a fault has made unreachable is missing, except for the totals."""
+Row = dict[str, float | None]
+"""The figures of one third, by name."""
 
-# Counted since the start. ``timed calls`` is an index into the load's latencies.
-_TOTALS = ("minute", "calls", "timed calls", "server CPU s", "worker CPU s")
+# These only count up, as do the columns of CPU time. ``timed calls`` is an index into the load's
+# latencies.
+_TOTALS = ("minute", "clock", "calls", "timed calls")
 
 
 def find_growth(samples: list[Sample], columns: Sequence[str]) -> list[str]:
     """Describes each column that has grown too much, or that couldn't be measured."""
-    _, middle, last = _thirds(samples)
+    _, middle, last = split_thirds(samples)
     findings = []
     for name in columns:
         is_uneven = name in _COMPARED_WITH_MEDIAN
@@ -52,22 +55,41 @@ def find_growth(samples: list[Sample], columns: Sequence[str]) -> list[str]:
 
 def format_thirds(samples: list[Sample], latencies: Sequence[float]) -> str:
     """Returns a table with the rate, costs and latency of each third, and each column's floor."""
-    names = dict.fromkeys(name for sample in samples for name in sample if name not in _TOTALS)
+    names = dict.fromkeys(name for sample in samples for name in sample if not _is_total(name))
     thirds = [
         _performance(third, latencies) | {f"floor of {name}": _floor(third, name) for name in names}
-        for third in _thirds(samples)
+        for third in split_thirds(samples)
     ]
-    rows = [f"{'third':<36}{'first':>11}{'middle':>11}{'last':>11}"]
+    return format_table("all periods", thirds)
+
+
+def format_table(title: str, thirds: Sequence[Row]) -> str:
+    rows = [f"{title:<40}{'first':>11}{'middle':>11}{'last':>11}"]
     for name in dict.fromkeys(name for third in thirds for name in third):
         cells = ("-" if each.get(name) is None else f"{each[name]:.1f}" for each in thirds)
-        rows.append(f"{name:<36}" + "".join(f"{cell:>11}" for cell in cells))
+        rows.append(f"{name:<40}" + "".join(f"{cell:>11}" for cell in cells))
     return "\n".join(rows)
 
 
-def _thirds(samples: list[Sample]) -> list[list[Sample]]:
+def describe_latencies(seconds: Sequence[float]) -> Row:
+    if not (timed := sorted(seconds)):
+        return {}
+    return {
+        "median latency, ms": timed[len(timed) // 2] * 1000,
+        "90th percentile, ms": timed[len(timed) * 90 // 100] * 1000,
+        "99th percentile, ms": timed[len(timed) * 99 // 100] * 1000,
+        "longest call, ms": timed[-1] * 1000,
+    }
+
+
+def split_thirds(samples: list[Sample]) -> list[list[Sample]]:
     """Splits the samples. Neighbouring thirds share one, so that their totals add up."""
     last = len(samples) - 1
     return [samples[last * third // 3 : last * (third + 1) // 3 + 1] for third in range(3)]
+
+
+def _is_total(name: str) -> bool:
+    return name in _TOTALS or name.endswith(" CPU s")
 
 
 def _floor(samples: list[Sample], name: str) -> float | None:
@@ -84,10 +106,10 @@ def _percentile(samples: list[Sample], name: str, percent: int) -> float | None:
     return values[len(values) * percent // 100] if values else None
 
 
-def _performance(samples: list[Sample], latencies: Sequence[float]) -> dict[str, float | None]:
+def _performance(samples: list[Sample], latencies: Sequence[float]) -> Row:
     first, last = samples[0], samples[-1]
-    added = {name: last[name] - first[name] for name in _TOTALS if name in first}
-    timed = sorted(latencies[int(first["timed calls"]) : int(last["timed calls"])])
+    added = {name: last[name] - first[name] for name in first if _is_total(name)}
+    timed = latencies[int(first["timed calls"]) : int(last["timed calls"])]
     if not timed:
         return {}
     return {
@@ -97,7 +119,5 @@ def _performance(samples: list[Sample], latencies: Sequence[float]) -> dict[str,
             for role in ("server", "worker")
             if f"{role} CPU s" in added
         },
-        "median latency, ms": timed[len(timed) // 2] * 1000,
-        "99th percentile, ms": timed[len(timed) * 99 // 100] * 1000,
-        "longest call, ms": timed[-1] * 1000,
+        **describe_latencies(timed),
     }

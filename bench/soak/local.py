@@ -23,6 +23,7 @@ from bench.soak.clients import Load, open_load
 from bench.soak.faults import inject_faults
 from bench.soak.growth import JUDGED_MINUTES_MIN, MARGINS, find_growth, format_thirds
 from bench.soak.nodes import PARTITIONS, SoakCluster
+from bench.soak.periods import format_periods
 from bench.soak.sampling import take_samples
 from bench.soak.stored import store_invocations
 from bench.soak.timeline import VIOLATION, Timeline
@@ -98,8 +99,9 @@ async def _run_with_faults(cluster: SoakCluster, load: Load, minutes: float, rat
         inject_faults(cluster, done),
         take_samples(load, timeline, done, Sampler(cluster).sample),
     )
-    timeline.note(f"injected: {_list_counts(injected)}")
-    timeline.note(f"results:\n{format_thirds(samples, load.latencies)}")
+    timeline.note(f"injected: {_list_counts(Counter(injected.values()))}")
+    periods = format_periods(samples, load.list_timed_calls(), injected)
+    timeline.note(f"results:\n{format_thirds(samples, load.latencies)}\n\n{periods}")
     if minutes < JUDGED_MINUTES_MIN:
         timeline.note(f"growth isn't judged in a run of less than {JUDGED_MINUTES_MIN} minutes")
         return

@@ -26,6 +26,7 @@ async def take_samples(
     while True:
         sample = {
             "minute": (time.monotonic() - started) / 60,
+            "clock": time.monotonic(),
             "calls": load.completed,
             "timed calls": len(load.latencies),
         }

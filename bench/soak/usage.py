@@ -5,6 +5,7 @@ import json
 import math
 import os
 import re
+from collections import defaultdict
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -42,8 +43,10 @@ class Sampler:
         self._nodes = cluster.nodes
         self._timeline = cluster.timeline
         self._heaps = cluster.heaps
+        self._switch_pid = cluster.machine.network.pid
+        self._store_container = cluster.store
         # The last reading of every process that has ever run, so that restarts lose no CPU time.
-        self._cpu_s = {"server": dict[int, float](), "worker": dict[int, float]()}
+        self._cpu_s = defaultdict[str, dict[int, float]](dict)
         settings = cluster.nodes[0].service.environment
         self._bucket = settings["PERDURE_SNAPSHOTS__DESTINATION"].split("/")[2]
         self._store = botocore.session.get_session().create_client(
@@ -64,19 +67,38 @@ class Sampler:
         return dict(sorted(sample.items()))
 
     def _sample_cpu(self) -> Sample:
+        groups = {
+            "harness": [os.getpid()],
+            "switch": [self._switch_pid],
+            "store": _list_processes(self._store_container),
+        }
         for node in self._nodes:
-            for role, pids in group_processes(node).items():
-                readings = self._cpu_s["worker" if role == "workers" else "server"]
-                for pid in pids:
-                    readings[pid] = max(readings.get(pid, 0), read_footprint([pid]).cpu_s)
-        return {f"{role} CPU s": sum(each.values()) for role, each in self._cpu_s.items()}
+            roles = group_processes(node)
+            groups[f"{node.name} server"] = roles.get("server", []) + roles.get("metadata", [])
+            groups[f"{node.name} worker"] = roles.get("workers", [])
+        totals = {}
+        for group, pids in groups.items():
+            readings = self._cpu_s[group]
+            for pid in pids:
+                readings[pid] = max(readings.get(pid, 0), read_footprint([pid]).cpu_s)
+            totals[group] = sum(readings.values())
+        for role in ("server", "worker"):
+            totals[role] = sum(totals[f"{node.name} {role}"] for node in self._nodes)
+        totals["machine"] = _read_machine_cpu_s()
+        return {f"{group} CPU s": seconds for group, seconds in totals.items()}
 
     async def _add_nodes(self, sample: Sample) -> None:
         pages = await asyncio.gather(*map(_read_metrics, self._nodes))
-        first = self._nodes[0]
-        columns = _sample_node(first, pages[0], count_client_connections(first))
-        columns |= read_heap(self._heaps, first.name)
-        sample |= {f"{first.name} {name}": value for name, value in columns.items()}
+        for node, page in zip(self._nodes, pages, strict=True):
+            # The clients share this event loop, so blocking it would add to their latency.
+            connections = await asyncio.to_thread(count_client_connections, node)
+            columns: Sample = {"client connections": connections}
+            if led := _values(page, "restate_num_active_partition_leaders"):
+                columns["leaders"] = sum(led)
+            if node is self._nodes[0]:
+                columns |= _sample_node(node, page, connections)
+                columns |= read_heap(self._heaps, node.name)
+            sample |= {f"{node.name} {name}": value for name, value in columns.items()}
         held = _values("".join(pages), "perdure_cluster_partition_held_records")
         if len(held) == PARTITIONS:  # Otherwise, a leader is changing.
             sample["log records"] = sum(held)
@@ -113,16 +135,28 @@ async def read_backup_lag(node: Container) -> float:
 
 def group_processes(node: Container) -> dict[str, list[int]]:
     """Returns the ids of a node's processes by role, or nothing if the node is down."""
-    try:
-        server, *children = node.processes()
-    except (AssertionError, NamespaceError):  # Another thread may be stopping it.
+    if not (pids := _list_processes(node)):
         return {}
+    server, *children = pids
     groups = {"server": [server], "metadata": [], "workers": []}
     for pid in children:
         with suppress(FileNotFoundError, ProcessLookupError):  # It has exited.
             command = Path(f"/proc/{pid}/cmdline").read_text()
             groups["metadata" if "metadata" in command else "workers"].append(pid)
     return groups
+
+
+def _list_processes(container: Container) -> list[int]:
+    try:
+        return container.processes()
+    except (AssertionError, NamespaceError):  # Another thread may be stopping it.
+        return []
+
+
+def _read_machine_cpu_s() -> float:
+    """Returns the time that all cores weren't idle, including what a hypervisor took from them."""
+    user, nice, system, _, _, irq, softirq, steal = Path("/proc/stat").read_text().split()[1:9]
+    return sum(map(int, (user, nice, system, irq, softirq, steal))) / os.sysconf("SC_CLK_TCK")
 
 
 async def _read_metrics(node: Container) -> str:
@@ -139,7 +173,6 @@ def _values(metrics: str, name: str) -> list[float]:
 
 def _sample_node(node: Container, metrics: str, connections: int) -> Sample:
     sample = {
-        "client connections": connections,
         "disk MB": disk_mb(node.disk.path),
         "files": sum(len(files) for _, _, files in os.walk(node.disk.path)),
     }

@@ -117,6 +117,7 @@ class Network:
             stdout=subprocess.PIPE,
             text=True,
         )
+        self.pid = self._process.pid
         up = {"seed": seed, "hosts": dict(addresses), "ports": ports}
         self.namespaces: dict[str, str] = self._send({"up": up})["namespaces"]
 
