@@ -2,7 +2,7 @@
 
 from bench.systems.base import System
 from bench.systems.dbos import Dbos, DbosSqlite
-from bench.systems.queues import QUEUES
+from bench.systems.queues import QUEUES, PerdureSteplessQueue
 from bench.systems.restate_sdk import (
     Perdure,
     PerdureEmbedded,
@@ -25,6 +25,7 @@ _KINDS: tuple[type[System], ...] = (
     Dbos,
     DbosSqlite,
     Temporal,
+    PerdureSteplessQueue,
     *QUEUES,
 )
 SYSTEMS = {kind.name: kind for kind in _KINDS}

@@ -137,6 +137,13 @@ class PerdureQueue(TaskQueue):
         return self.measured[0]
 
 
+class PerdureSteplessQueue(PerdureQueue):
+    """The same with a ``def`` handler that does the work itself, as the other queues' tasks do."""
+
+    name = "perdure-queue-stepless"
+    application = "bench.apps.queue_stepless_app"
+
+
 class _OnRedis(TaskQueue):
     @classmethod
     def install(cls) -> None:

@@ -8,7 +8,7 @@ import pytest
 from bench import loadgen
 from bench.client_load import Calls, drive
 from bench.processes import Process
-from bench.systems.queues import PerdureQueue
+from bench.systems.queues import PerdureQueue, PerdureSteplessQueue
 from bench.systems.restate_sdk import PerdureUp
 from tests.support.ports import free_port
 
@@ -56,8 +56,9 @@ def test_calls_past_the_deadline_count_as_failures(server: PerdureUp) -> None:
 
 
 @pytest.mark.long
-def test_queued_tasks_wait_for_the_drain(tmp_path: Path) -> None:
-    system = PerdureQueue(tmp_path)
+@pytest.mark.parametrize("kind", [PerdureQueue, PerdureSteplessQueue])
+def test_queued_tasks_wait_for_the_drain(tmp_path: Path, kind: type[PerdureQueue]) -> None:
+    system = kind(tmp_path)
     try:
         system.launch()
         system.prepare()
