@@ -17,15 +17,14 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.processes.own_server import ServerAddresses
 from perdure.core.task_supervisor import Supervisor
 from perdure.embed.listeners import EmbeddedListeners
+from perdure.embed.manifest_reader import ManifestReader
 from perdure.node.config.model import Config
 from perdure.node.registry.catalogue import EMBEDDED_HOST
 from perdure.node.registry.discovery_protocol import Endpoint
 from perdure.node.registry.edits import normalize_uri
-from perdure.node.registry.manifest import Discovered
 from perdure.node.registry.registration import make_candidate, store_deployment
 from perdure.node.registry.versions import SOURCE
-from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
-from perdure.node.schedules.declared import without_declarations
+from perdure.node.runtime.service_registration import prepare_hooks
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.runtime.stream_address import local_servers
 from perdure.server.host_process import HostProcess
@@ -114,15 +113,9 @@ class EmbeddedNode:
     async def _register_services(self) -> None:
         is_in_turns = self._services.on_head is None
         endpoint = Endpoint(uri=normalize_uri(URL), use_http_11=is_in_turns)
-        discovery = await self.node.components.discovery.discover(endpoint)
-        check_discovered(discovery.discovered, self.node.components.registry.registry)
-        if not self._has_schedules:
-            discovered = without_declarations(discovery.discovered)
-            discovery = msgspec.structs.replace(discovery, discovered=discovered)
-        if self._allows_private:
-            discovery = msgspec.structs.replace(
-                discovery, discovered=_as_public(discovery.discovered)
-            )
+        registry, rule_store = self.node.components.registry, self.node.components.rule_store
+        reader = ManifestReader(registry.registry, self._has_schedules, self._allows_private)
+        discovery = await self.node.components.discovery.discover(endpoint, reader.read)
         candidate = make_candidate(
             endpoint,
             discovery,
@@ -132,7 +125,6 @@ class EmbeddedNode:
             allows_breaking=True,
             metadata={SOURCE: self._source} if self._source else None,
         )
-        registry, rule_store = self.node.components.registry, self.node.components.rule_store
         await prepare_hooks(rule_store, registry.catalogue, discovery.discovered.services)
         await store_deployment(registry, candidate)
 
@@ -168,16 +160,3 @@ class EmbeddedNode:
         local_servers.pop(self._host, None)
         await self._listeners.aclose()
         await self.node.stop(is_clean=False)
-
-
-def _as_public(discovered: Discovered) -> Discovered:
-    replace = msgspec.structs.replace
-    services = (
-        replace(
-            service,
-            public=True,
-            handlers={name: replace(each, public=None) for name, each in service.handlers.items()},
-        )
-        for service in discovered.services
-    )
-    return replace(discovered, services=tuple(services))

@@ -118,7 +118,8 @@ class ServicesInTest:
             task_services = load_task_services()  # first, because it imports the project's handlers
             services = self._chosen or _find_services(called, self._module)
             by_name = self._added | {s.service_name: s for s in (*task_services, *services)}
-            self.app = App(*by_name.values(), _helper)
+            # In a fixed order, so that the engine recognizes the previous test's manifest.
+            self.app = App(*(by_name[name] for name in sorted(by_name)), _helper)
         for stubbed in self._stubbed:
             self._check_stubbed(stubbed)
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")

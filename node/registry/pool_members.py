@@ -115,10 +115,13 @@ def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPo
     for name in registry.latest:
         service = registry.service(name)
         for handler in service.handlers.values() if service is not None else ():
+            declared = _read_declared(handler)
+            if not ruleset.memberships and declared == {None: []}:
+                continue
             target = Target(name, handler.name, None, 0)
             by_key = {
                 key: HandlerPools(_pools_of(target, handler, names, ruleset, ranks))
-                for key, names in _read_declared(handler).items()
+                for key, names in declared.items()
             }
             common = by_key.pop(None)
             common.by_key = by_key

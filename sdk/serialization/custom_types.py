@@ -53,6 +53,7 @@ class CustomType(NamedTuple):
 
 
 _registered: dict[type[Any], CustomType] = {}
+_registration_count = 0
 
 
 @overload
@@ -83,6 +84,7 @@ def register_type(
     Raises:
         TypeError: ``kind`` is already serializable, or ``stored_as`` is not.
     """
+    global _registration_count
     if not isinstance(kind, type):
         raise TypeError(f"register_type takes a class, not {kind!r}")
     is_model = hasattr(kind, "__pydantic_validator__")
@@ -96,6 +98,12 @@ def register_type(
             "or a TypedDict"
         ) from None
     _registered[kind] = CustomType(kind, stored_as, encode, decode)
+    _registration_count += 1
+
+
+def count_registrations() -> int:
+    """Returns how often ``register_type`` has succeeded, including for the same class."""
+    return _registration_count
 
 
 def find_custom_type(hint: Any) -> CustomType | None:

@@ -41,7 +41,8 @@ sources = dict[str, Source]()
 is_inspecting = False
 """True in a process that was started for an inspection."""
 _seen = dict[str, object]()  # each module's spec, which a reload replaces
-_scanned: object = None  # the input of the last scan, because tests create thousands of apps
+# The packages and modules of the last scan, because tests create thousands of apps.
+_scanned: tuple[set[str], list[object]] = set(), []
 
 
 def remember_sources(services: Iterable[ServiceLike], *, is_inspectable: bool) -> None:
@@ -62,9 +63,9 @@ def _read_sources(functions: Iterable[object]) -> None:
     global _scanned
     packages = {str(getattr(each, "__module__", "")).partition(".")[0] for each in functions}
     modules = sys.modules.copy()
-    if _scanned == (state := (packages - {"perdure"}, [*modules.values()])):
+    if packages - {"perdure"} <= _scanned[0] and [*modules.values()] == _scanned[1]:
         return
-    _scanned = state
+    _scanned = packages, [*modules.values()]
     for name, module in modules.items():
         if (top := name.partition(".")[0]) == "perdure":
             continue

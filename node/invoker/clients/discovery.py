@@ -6,6 +6,7 @@ attempts, all other requests to endpoints also use this client.
 """
 
 import asyncio
+from collections.abc import Callable
 
 from perdure.core.clock import Clock
 from perdure.core.limits import MANIFEST_BYTES_MAX
@@ -19,6 +20,7 @@ from perdure.node.registry.discovery_protocol import (
     DiscoveryResponse,
     Endpoint,
     ManifestFound,
+    RetryDiscovery,
     TooLong,
     check_response,
     is_too_large,
@@ -31,6 +33,8 @@ from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import RequestStream, StreamFailure, StreamListener
 
 log = logger("discovery")
+
+_Reader = Callable[[Endpoint, DiscoveryOutcome], ManifestFound | RetryDiscovery]
 
 # Timeout and retry policy of discovery requests.
 DISCOVERY_TIMEOUT_MS = 10_000
@@ -57,8 +61,8 @@ class Discovery:
         self._clock = clock
         self.cluster_name = cluster_name
 
-    async def discover(self, endpoint: Endpoint) -> ManifestFound:
-        """Fetches an endpoint's manifest.
+    async def discover(self, endpoint: Endpoint, read: _Reader = check_response) -> ManifestFound:
+        """Fetches an endpoint's manifest. ``read`` interprets each response.
 
         Raises:
             DiscoveryFailed: The endpoint is unreachable or responded with an error.
@@ -71,7 +75,7 @@ class Discovery:
         while True:
             headers = request_headers(endpoint, self.cluster_name)
             outcome = await self.request(endpoint, "GET", DISCOVERY_PATH, headers)
-            result = check_response(endpoint, outcome)
+            result = read(endpoint, outcome)
             if isinstance(result, ManifestFound):
                 took_ms = round((self._clock.monotonic() - started) * 1000)
                 log.debug(

@@ -1,13 +1,16 @@
 """What services say about themselves at discovery."""
 
+import gc
+import weakref
 from datetime import timedelta
 from typing import Any
 
 import msgspec
 import pytest
 
-from perdure import Object, Retry, Service, Workflow, handler
+from perdure import Object, Retry, Service, Workflow, handler, register_type
 from perdure.sdk.serving.manifest import make_manifest
+from perdure.sdk.serving.payload_descriptions import describe_payloads
 from perdure.sdk.steps.step_options import DeclaredSteps
 
 
@@ -84,3 +87,32 @@ def test_shared_pools_are_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
         {"perdure.pool": "@model/{input:}"},
         {"perdure.pool": "@model @all/{service}", "team": "a"},
     ]
+
+
+def test_schema_follows_a_later_registration_of_its_type() -> None:
+    class Weight: ...
+
+    register_type(Weight, stored_as=int, encode=lambda _: 1, decode=lambda _: Weight())
+    service = Service("Scales", elsewhere=True)
+
+    @service.handler
+    async def weigh() -> Weight:
+        return Weight()
+
+    assert describe(service)["handlers"][0]["output"]["jsonSchema"]["type"] == "integer"
+    register_type(Weight, stored_as=str, encode=lambda _: "1", decode=lambda _: Weight())
+    assert describe(service)["handlers"][0]["output"]["jsonSchema"]["type"] == "string"
+
+
+@pytest.mark.slow
+def test_description_is_freed_with_its_handler() -> None:
+    service = Service("Scales", elsewhere=True)
+
+    @service.handler
+    async def weigh(grams: int) -> None: ...
+
+    describe_payloads(weigh)
+    reference = weakref.ref(weigh)
+    del service, weigh
+    gc.collect()
+    assert reference() is None
