@@ -26,6 +26,7 @@ CALLBACK_RUNNER = asyncio.Handle._run.__code__
 _Future = asyncio.Future[Any]
 _TASKS = asyncio.gather.__code__.co_filename
 _SHIELD = asyncio.shield.__code__
+_SLEEP = asyncio.sleep.__code__
 _GROUP_PACKAGES = ("anyio", "asyncio")
 _GROUP_EXITS = ("__aexit__", "_aexit")
 _GROUP_CALLBACKS = ("_on_task_done", "task_done")
@@ -134,6 +135,14 @@ def has_unseen_error(future: _Future) -> bool:
 def waiter_of(task: object) -> _Future | None:
     """Returns the future that a task is awaiting. Returns None for anything but a waiting task."""
     return task._fut_waiter if isinstance(task, asyncio.Task) else None  # type: ignore[attr-defined]
+
+
+def is_asleep(task: asyncio.Task[Any]) -> bool:
+    """Returns whether a task is waiting in ``asyncio.sleep``."""
+    coroutine: Any = task.get_coro()
+    while hasattr(inner := getattr(coroutine, "cr_await", None), "cr_code"):
+        coroutine = inner
+    return getattr(coroutine, "cr_code", None) is _SLEEP
 
 
 def has_pending_cancel(task: asyncio.Task[Any] | None) -> bool:

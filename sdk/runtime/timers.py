@@ -57,7 +57,8 @@ class Timers(msgspec.Struct):
             self.latest_long = completion
 
         def fire(_: Notification) -> None:
-            is_admitted = attempt.remaining is None or attempt.remaining.admits_timer(completion)
+            remaining = attempt.remaining
+            is_admitted = remaining is None or remaining.admits_timer(timer, completion)
             self.owners.pop(completion, None)
             if self.completions.pop(timer, None) is not None and is_admitted:
                 attempt.loop.fire(timer)

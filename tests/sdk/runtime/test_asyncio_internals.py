@@ -351,3 +351,15 @@ async def test_light_handle_runs_in_its_context_unless_cancelled(loop, future):
     handle.cancel()
     internals.run_handle(handle)
     assert calls == [(1, "before", internals.CALLBACK_RUNNER)]
+
+
+def test_sleeping_task_is_recognized():
+    async def nap():
+        await asyncio.sleep(3600)
+
+    async def main():
+        tasks = [asyncio.create_task(each) for each in (nap(), asyncio.Event().wait())]
+        await asyncio.sleep(0)
+        assert [*map(internals.is_asleep, tasks)] == [True, False]
+
+    asyncio.run(main())
