@@ -18,10 +18,11 @@ A shape changes a type only where the annotation leaves it open, so it can't ove
 """
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from datetime import datetime
 from enum import Enum
-from itertools import chain, islice
+from itertools import chain, islice, repeat
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 from perdure.sdk.serialization.json_text import make_encoder, to_builtin
@@ -83,7 +84,7 @@ class Description:
             kinds.remove(type(None))
             was = [old for old, new in zip(was, now, strict=True) if new is not None]
             now = [new for new in now if new is not None]
-        if not was or (len(kinds) == 1 and not isinstance(was[0], datetime | deque)):
+        if not was or (len(kinds) == 1 and _have_same_details(was)):
             return self._describe_alike(was, now, place) if was else None
         numbers: dict[object, int] = {}
         selector = [numbers.setdefault(_classify(each), len(numbers)) for each in was]
@@ -121,16 +122,9 @@ class Description:
         return self._describe(old, new, place) if len(old) == len(new) else None
 
     def _describe_by_name(self, was: Column, now: Column, place: Place) -> dict[str, Any] | None:
-        columns = defaultdict[object, tuple[Column, Column]](lambda: ([], []))
-        for old, new in zip(was, now, strict=True):
-            originals = dict(_parts_of(old) or ())
-            for name, part in _parts_of(new) or ():
-                column = columns[name]
-                column[0].append(originals.get(name, part))
-                column[1].append(part)
         shapes = {
             str(name): self._describe(*column, place.enter(type(now[0]), name))
-            for name, column in columns.items()
+            for name, column in _pair_columns(was, now).items()
         }
         return {name: shape for name, shape in shapes.items() if shape} or None
 
@@ -259,15 +253,8 @@ class _Restoration(NamedTuple):
     def _restore_by_name(self, column: Column, shapes: dict[str, Any], place: Place) -> Column:
         kind = type(column[0])
         rows = [[*each] if isinstance(each, _COLLECTIONS) else each for each in column]
-        columns = defaultdict[object, tuple[Column, Column]](lambda: ([], []))
-        for row in rows:
-            for name, part in _parts_of(row) or ():
-                if str(name) in shapes:
-                    owners, parts = columns[name]
-                    owners.append(row)
-                    parts.append(part)
         assign: Callable[..., None] = _set_item if isinstance(rows[0], dict | list) else set_field
-        for name, (owners, parts) in columns.items():
+        for name, (owners, parts) in _select_columns(rows, shapes).items():
             restored = self.restore(parts, shapes[str(name)], place.enter(kind, name))
             for owner, part in zip(owners, restored, strict=True):
                 assign(owner, name, part)
@@ -280,6 +267,60 @@ def _classify(value: Any) -> object:
     if isinstance(value, datetime):
         return kind, name_zone(value)
     return None if kind in ATOMS else (kind, value.maxlen) if isinstance(value, deque) else kind
+
+
+def _have_same_details(column: Column) -> bool:
+    """Returns True if ``_classify`` needn't be asked about some values of the same type."""
+    if isinstance(column[0], datetime):
+        return len({*map(id, map(attrgetter("tzinfo"), column))}) == 1
+    return not isinstance(column[0], deque)
+
+
+def _pair_columns(was: Column, now: Column) -> Mapping[Any, tuple[Column, Column]]:
+    """Returns the original and the decoded values for each key, index or field."""
+    if (new_table := _transpose(now)) and (old_table := _transpose(was)):
+        return {name: (old_table.get(name, new), new) for name, new in new_table.items()}
+    columns = defaultdict[object, tuple[Column, Column]](lambda: ([], []))
+    for old, new in zip(was, now, strict=True):
+        originals = dict(_parts_of(old) or ())
+        for name, part in _parts_of(new) or ():
+            column = columns[name]
+            column[0].append(originals.get(name, part))
+            column[1].append(part)
+    return columns
+
+
+def _select_columns(rows: Column, names: Container[str]) -> Mapping[Any, tuple[Column, Column]]:
+    """Returns the rows that have each of ``names``, and their values for it."""
+    if table := _transpose(rows):
+        return {name: (rows, parts) for name, parts in table.items() if str(name) in names}
+    columns = defaultdict[object, tuple[Column, Column]](lambda: ([], []))
+    for row in rows:
+        for name, part in _parts_of(row) or ():
+            if str(name) in names:
+                owners, parts = columns[name]
+                owners.append(row)
+                parts.append(part)
+    return columns
+
+
+def _transpose(rows: Column) -> dict[Any, Column] | None:
+    """Returns the columns of rows that all have the same parts, without running code for each."""
+    kind: Any = type(rows[0])
+    if len(rows) == 1 or len({*map(type, rows)}) > 1:
+        return None
+    if kind in (dict, list, tuple):
+        if len({*map(len, rows)}) > 1:
+            return None
+        try:
+            keys = rows[0] if kind is dict else range(len(rows[0]))
+            return {key: [*map(itemgetter(key), rows)] for key in keys}
+        except KeyError:
+            return None
+    if issubclass(kind, (Mapping, *_COLLECTIONS)):
+        return None
+    names = field_names(kind) or ()
+    return {name: [*map(getattr, rows, repeat(name), repeat(None))] for name in names}
 
 
 def _split(column: Column, selector: list[int]) -> list[Column]:

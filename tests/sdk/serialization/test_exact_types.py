@@ -17,6 +17,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
+from tests.support.call_counts import counting_calls
 
 from perdure import App, Object, Service, State, handler, mapping, state, step
 from perdure.embed.testing.errors import Stuck
@@ -26,6 +27,8 @@ from perdure.sdk.serialization.codec_interface import Untyped
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.json_text import join_items, split_items
 from perdure.sdk.serialization.markers import SHAPE, add_shape, split_shape
+from perdure.sdk.serialization.places import Place
+from perdure.sdk.serialization.shapes import Description
 from perdure.sdk.serialization.signature import read_signature
 from perdure.sdk.serialization.types import type_codec
 
@@ -432,3 +435,36 @@ def test_added_field_keeps_the_shape_of_stored_state(durable):
 
     assert durable.run(declare(Row)).result == "None"
     assert durable.run(declare(Wider)).result == "Decimal('2')"
+
+
+@dataclasses.dataclass
+class Reading:
+    value: Decimal
+    at: datetime
+
+
+@pytest.mark.parametrize(
+    ("hint", "row"),
+    [
+        (list[Reading], Reading(Decimal(1), NINE.astimezone(UTC))),
+        (Any, {"value": Decimal(1), "at": NINE.astimezone(UTC)}),
+        (Any, [1, Decimal(1)]),
+    ],
+)
+def test_rows_of_a_table_are_described_by_column(hint, row):
+    counts, place = [], Place([hint])
+    for size in (2, 2, 200):  # the first round fills caches
+        rows = [row] * size
+        decoded = type_codec(hint).record(rows)[1]
+        with counting_calls() as calls:
+            Description(rows, decoded, place, restores_types=True)
+        counts.append(calls.count)
+    assert counts[2] - counts[1] < 200, "at most one call for each row"
+
+
+def test_rows_with_different_keys_or_zones_keep_their_types():
+    rows = [{"a": Decimal(1), "at": NINE}, {"b": date(2027, 1, 1), "at": NINE.astimezone(UTC)}]
+    codec = codec_for(Any, Use.STEP_RESULT)
+    restored = codec.decode(codec.record(rows)[0])
+    assert restored == rows
+    assert [each["at"].tzinfo for each in restored] == [BERLIN, UTC]
