@@ -1,6 +1,5 @@
 """Decides whether a call comes from a handler's own code, rather than from a library."""
 
-from collections.abc import Iterator
 from functools import lru_cache
 from types import FrameType
 
@@ -43,7 +42,14 @@ def is_own_call(frame: FrameType | None) -> bool:
 
 def is_quiet(frame: FrameType | None) -> bool:
     """Returns whether a frame runs on behalf of logging, tracing, an import or a payload codec."""
-    return any(f"{module_of(each)}.".startswith(_QUIET_MODULES) for each in _walk_handler(frame))
+    while frame is not None:
+        module = frame.f_globals.get("__name__")
+        if module == _LOOP and frame.f_code.co_name == "run_until_idle":
+            break  # the other frames aren't the handler's
+        if _is_quiet_module(module):
+            return True
+        frame = frame.f_back
+    return False
 
 
 def module_of(frame: FrameType) -> str:
@@ -54,8 +60,6 @@ def package_of(frame: FrameType) -> str:
     return module_of(frame).partition(".")[0]
 
 
-def _walk_handler(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yields a frame and its callers, up to the loop that runs the handler."""
-    while frame and not (frame.f_code.co_name == "run_until_idle" and module_of(frame) == _LOOP):
-        yield frame
-        frame = frame.f_back
+@lru_cache(maxsize=4096)
+def _is_quiet_module(module: object) -> bool:
+    return f"{module}.".startswith(_QUIET_MODULES)
