@@ -14,12 +14,15 @@ from typing import Any
 Locals = Sequence[tuple[ContextVar[Any], Any]]
 
 
-def read_locals() -> Locals:
-    """Returns the values that this thread can see, except for caches and database connections."""
+def read_locals(thread: int = 0) -> Locals:
+    """Returns the values that a thread can see, except for caches and database connections.
+
+    They are read from the current context. ``thread`` defaults to the current one.
+    """
     module = sys.modules.get("asgiref.local")
     if module is None or not hasattr(module, "_Storage"):  # earlier releases don't hide values
         return ()
-    thread = get_ident()
+    thread = thread or get_ident()
     return [
         (variable, storage)
         for variable, storage in copy_context().items()
