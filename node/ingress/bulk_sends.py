@@ -27,13 +27,16 @@ from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import Call, check_method
 from perdure.node.partition.gateway import ChoosePartitionKey
 from perdure.node.registry.callee import find_long_key, new_invocation_id
+from perdure.node.registry.calls import enter_pools
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.coalescing import CoalescingRule
+from perdure.node.registry.pool_members import HandlerPools
 from perdure.proto import input_values
 from perdure.proto import service_pb2 as pb
 from perdure.proto.bulk_sends import JSON, Input
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
+from perdure.web.header_fields import combine
 
 P = TypeVar("P", bound=Pending)
 
@@ -141,6 +144,7 @@ class PendingBulkSend(Pending):
         entropy: Entropy,
         rule: CoalescingRule | None,
         choose: ChoosePartitionKey,
+        pools: HandlerPools | None,
     ) -> Invoke:
         """Builds the ``Invoke`` command for one input of the bulk send.
 
@@ -155,14 +159,18 @@ class PendingBulkSend(Pending):
             _, command, message = self._template
             message.value.content = request.body
             id = new_invocation_id(command.target, key, clock, entropy, command.flow, choose)
-            return replace(command, id=id, idempotency_key=key, input=message.SerializeToString())
-        command = make_invoke(call, route, request, recorded, clock, entropy, rule, choose)
-        assert route is not None
-        reads_input = rule is not None or command.coalescing or route.call_options is not None
-        if not reads_input and command.target.kind < HandlerKind.WORKFLOW_RUN:
-            message = pb.InputCommandMessage.FromString(command.input)
-            self._template = request.shape, command, message
-        return command
+            input = message.SerializeToString()
+            command = replace(command, id=id, idempotency_key=key, input=input)
+        else:
+            command = make_invoke(call, route, request, recorded, clock, entropy, rule, choose)
+            reads_input = rule is not None or command.coalescing or route.call_options is not None
+            if not reads_input and command.target.kind < HandlerKind.WORKFLOW_RUN:
+                message = pb.InputCommandMessage.FromString(command.input)
+                self._template = request.shape, command, message
+        if pools is None:
+            return command
+        # A pool's name may depend on the input, so it isn't part of the template.
+        return enter_pools(command, pools, combine(request.headers), request.body)
 
     def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
         """Creates a pending request for one input. This bulk send collects the response."""

@@ -33,6 +33,7 @@ from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.calls import HandlerCall, read_flow
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.coalescing import CoalescingRule
+from perdure.node.registry.pool_members import HandlerPools
 from perdure.proto.automatic_keys import is_automatic
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.proto.workflow_keys import describe_empty_key
@@ -97,11 +98,12 @@ def make_invoke(
     entropy: Entropy,
     rule: CoalescingRule | None = None,
     choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
+    pools: HandlerPools | None = None,
 ) -> Invoke:
     """Validates a call, and returns the ``Invoke`` command that starts its invocation.
 
-    ``rule`` is set if the handler debounces or batches its calls. For ``choose_partition_key``, see
-    ``new_invocation_id``.
+    ``rule`` is set if the handler debounces or batches its calls, and ``pools`` if it has shared
+    pools. For ``choose_partition_key``, see ``new_invocation_id``.
 
     Raises:
         BadRequest, MethodNotAllowed: The request is invalid.
@@ -144,8 +146,8 @@ def make_invoke(
     if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
         made = unique.claim_key(made, route.handler, fields, request.body)
     if route.call_options is not None or not OPTION_HEADERS.isdisjoint(fields):
-        return calls.add_options(made, route, fields, request.body, clock.now_ms())
-    return made
+        made = calls.add_options(made, route, fields, request.body, clock.now_ms())
+    return made if pools is None else calls.enter_pools(made, pools, fields, request.body)
 
 
 def _read_headers(route: Route, request: HttpRequest) -> dict[str, str]:
