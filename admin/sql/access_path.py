@@ -6,6 +6,7 @@ used only if it narrows the scan, provides the requested order or contains all t
 All scans in a statement use the same table or index, so that no row appears twice.
 """
 
+import re
 from collections.abc import Callable, Iterator
 
 from perdure.admin.sql.invocation_columns import InvocationRow, stored_row
@@ -18,6 +19,7 @@ from perdure.admin.sql.key_ranges import (
     ScanRequirements,
     invocation_ranges,
     partitions_of,
+    texts_in,
     whole_tables,
 )
 from perdure.admin.sql.key_search import groups_of_keys, searched_keys
@@ -54,6 +56,9 @@ from perdure.engine.tables.partition_store import TableId
 
 # The most per-object ranges to merge. A service with more objects is read through ``statuses``.
 _OBJECTS_MAX = 256
+_IDEMPOTENCY_KEY = "idempotency_key"
+# With more keys, decoding a row can be faster than searching it.
+_SEARCHED_KEYS_MAX = 16
 
 
 def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
@@ -76,9 +81,10 @@ def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
 def can_order(scan: Restriction) -> bool:
     """Returns whether an index can supply a scan's rows already sorted by ``created_at``.
 
-    This is true for every scan except a lookup by invocation ID, which bypasses the indexes.
+    This is true for every scan except a lookup by invocation ID or idempotency key. These bypass
+    the indexes, and match too few rows for a limit to end the scan.
     """
-    return "id" not in scan.equal
+    return "id" not in scan.equal and _IDEMPOTENCY_KEY not in scan.equal
 
 
 def table_of(ranges: list[Range]) -> TableId:
@@ -96,8 +102,10 @@ def invocation_rows(
         ranges = _split_by_object(names, view, need, ranges)
     ranges = narrowest(view, _alternatives(names, view, need, ranges))
     read = _row_reader(ranges, need)
-    order = need.order
-    batches = view.scan(ranges) if order is None else view.merge(ranges, TIME_AND_ID_BYTES, order)
+    if need.order is not None:
+        batches = view.merge(ranges, TIME_AND_ID_BYTES, need.order)
+    else:
+        batches = view.scan(ranges, _search_for_keys(need) if read is _row_from_table else None)
     for batch in batches:
         rows = (read(view, raw) for raw in batch)
         yield [row for row in rows if row is not None]
@@ -115,6 +123,20 @@ def flagged_rows(
     """Yields batches of the rows in ``flagged_ranges``, whose keys end like those of targets."""
     for batch in view.scan(ranges):
         yield [row for raw in batch if (row := _row_by_target(view, raw)) is not None]
+
+
+def _search_for_keys(need: ScanRequirements) -> Callable[[bytes], object] | None:
+    """Returns a test that rejects most rows with other idempotency keys, without decoding them.
+
+    A stored row contains its key verbatim. Its ID can't be derived instead, because that also
+    depends on the handler, the object, the scope and the tenant.
+    """
+    if not all(_IDEMPOTENCY_KEY in scan.equal for scan in need.scans):
+        return None
+    keys = [key for scan in need.scans for key in texts_in(scan.equal[_IDEMPOTENCY_KEY])]
+    if len(keys) > _SEARCHED_KEYS_MAX:
+        return None
+    return re.compile(b"|".join(re.escape(key.encode()) for key in keys)).search
 
 
 def _alternatives(

@@ -8,7 +8,7 @@ event loop can acquire the GIL, and they stop when the statement is cancelled.
 """
 
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice
 from typing import NamedTuple, Protocol
@@ -127,8 +127,13 @@ class ReadView:
         self.rows_read += 1
         return self._snapshots[partition].get(bytes([table]) + key)
 
-    def scan(self, ranges: Sequence[Range]) -> Iterator[list[RawRow]]:
-        """Yields the rows of each range, in batches of bounded size."""
+    def scan(
+        self, ranges: Sequence[Range], matches: Callable[[bytes], object] | None = None
+    ) -> Iterator[list[RawRow]]:
+        """Yields the rows of each range, in batches of bounded size.
+
+        If ``matches`` is given, the rows whose stored value it rejects are left out.
+        """
         for partition, start, upper in ranges:
             lower = start
             while True:
@@ -139,7 +144,8 @@ class ReadView:
                 if not rows:
                     break
                 self.rows_read += len(rows)
-                yield [RawRow(partition, key[1:], value) for key, value in rows]
+                chosen = rows if matches is None else [row for row in rows if matches(row[1])]
+                yield [RawRow(partition, key[1:], value) for key, value in chosen]
                 lower = rows[-1][0] + b"\x00"
 
     def first_key(self, partition: int, lower: bytes, upper: bytes) -> bytes | None:
