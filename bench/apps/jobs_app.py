@@ -2,6 +2,9 @@
 
 import asyncio
 from collections.abc import Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
 
 from bench.apps.shapes_app import FINISHED, STARTED, mark, ping, write_mark
 from bench.apps.shapes_app import other as other
@@ -34,6 +37,12 @@ async def deliver() -> None:
 
 
 @step
+async def fetch_rows(count: int) -> list[dict[str, Any]]:
+    now = datetime.now(UTC)
+    return [{"id": number, "price": Decimal(number), "at": now} for number in range(count)]
+
+
+@step
 async def fail() -> None:
     raise RetryLater(3600)
 
@@ -50,6 +59,31 @@ def report_poll(number: int) -> None:
 @jobs.handler
 async def attempts() -> int:
     return _attempts
+
+
+@jobs.handler
+async def overlap_steps(count: int) -> None:
+    async def overlap(number: int) -> None:
+        first, second = echo(await echo(number)), echo(number)
+        await second
+        await first
+
+    await asyncio.gather(*map(overlap, range(count)))
+
+
+@jobs.handler
+async def leave_tasks(count: int) -> None:
+    async def work(number: int) -> None:
+        await echo(await echo(number))
+
+    tasks = [asyncio.create_task(asyncio.sleep(3600)) for _ in range(count)]
+    tasks += [asyncio.create_task(work(number)) for number in range(count)]
+    await asyncio.sleep(0)
+
+
+@jobs.handler
+async def count_rows(count: int) -> int:
+    return len(await fetch_rows(count))
 
 
 @jobs.handler

@@ -1,4 +1,4 @@
-"""Shapes with one large job: a wide fan-out or a long journal."""
+"""Shapes with one large job: a wide fan-out, a long journal or a large value."""
 
 from collections.abc import Iterator, Sequence
 
@@ -12,20 +12,27 @@ _POLLS = 4
 
 def measure_gather(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """A gather of calls"""
-    with nodes.start(program=_PROGRAM) as node:
-        for size in sizes:
-            before = node.idle_usage()
-            node.call("/Jobs/gather_calls", size)
-            yield _cpu_since(node, before, size, "call")
+    return _call_with_sizes(nodes, sizes, "gather_calls", "call")
 
 
 def measure_timeouts(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """A gather of steps that all have the same timeout"""
-    with nodes.start(program=_PROGRAM) as node:
-        for size in sizes:
-            before = node.idle_usage()
-            node.call("/Jobs/gather_with_timeouts", size)
-            yield _cpu_since(node, before, size, "step")
+    return _call_with_sizes(nodes, sizes, "gather_with_timeouts", "step")
+
+
+def measure_overlaps(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """A gather of tasks that each store a step while they await another"""
+    return _call_with_sizes(nodes, sizes, "overlap_steps", "task")
+
+
+def measure_leftovers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """A handler that returns while some tasks are running steps, and as many are asleep"""
+    return _call_with_sizes(nodes, sizes, "leave_tasks", "task")
+
+
+def measure_rows(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """A step that returns rows with decimals and datetimes, whose types aren't declared"""
+    return _call_with_sizes(nodes, sizes, "count_rows", "row")
 
 
 def measure_limited(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
@@ -71,6 +78,16 @@ def measure_poller(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
             yield _cpu_since(node, before, _POLLS, "poll")
 
 
+def _call_with_sizes(
+    nodes: Nodes, sizes: Sequence[int], handler: str, unit: str
+) -> Iterator[Figures]:
+    with nodes.start(program=_PROGRAM) as node:
+        for size in sizes:
+            before = node.idle_usage()
+            node.call(f"/Jobs/{handler}", size)
+            yield _cpu_since(node, before, size, unit)
+
+
 def _wait_suspended(node: Node) -> None:
     path = "/perdure/invocations?status=suspended"
     node.wait_until(lambda: bool(node.administer("GET", path)["invocations"]), "suspending")
@@ -87,6 +104,9 @@ def _constant_cpu(unit: str) -> Target:
 SHAPES = {
     "gather": Shape(measure_gather, (1_000, 10_000), (_constant_cpu("call"),)),
     "timeouts": Shape(measure_timeouts, (1_000, 10_000), (_constant_cpu("step"),)),
+    "overlaps": Shape(measure_overlaps, (200, 2_000), (_constant_cpu("task"),)),
+    "leftovers": Shape(measure_leftovers, (200, 2_000), (_constant_cpu("task"),)),
+    "rows": Shape(measure_rows, (2_000, 20_000), (_constant_cpu("row"),)),
     "limited": Shape(measure_limited, (10, 100), (_constant_cpu("invocation"),)),
     "backoff": Shape(measure_backoff, (300, 3_000), (_constant_cpu("call"), Target("attempts", 5))),
     "replay": Shape(measure_replay, (1_000, 10_000), (_constant_cpu("step"),)),
