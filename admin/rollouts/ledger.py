@@ -133,11 +133,12 @@ class Ledger(msgspec.Struct):
 
     def _earlier(self, record: VersionRecord, versions: Versions) -> list[VersionRecord]:
         """Returns the versions that came before one and aren't withdrawn, latest first."""
-        version, keys = versions[record.key], [each.key for each in self.records]
-        place = keys.index(record.key) if record.key in keys else len(keys)
+        version = versions[record.key]
+        places = {each.key: index for index, each in enumerate(self.records)}
+        place = places.get(record.key, len(places))
         # A version has no record if it was replaced before any node judged versions.
         older = [*versions][: [*versions].index(record.key)]
-        unrecorded = [VersionRecord(key, 0) for key in older if key not in keys]
+        unrecorded = [VersionRecord(key, 0) for key in older if key not in places]
         return [
             each
             for each in reversed([*unrecorded, *self.records[:place]])

@@ -6,7 +6,10 @@ import pytest
 from tests.admin.rollouts.site import BUY, MINUTE_MS, Site
 
 from perdure.admin.problems.failing_versions import failing_version_problems
+from perdure.admin.rollouts.ledger import Ledger, VersionRecord
 from perdure.admin.rollouts.rates import HandlerRecord, Tally
+from perdure.admin.rollouts.versions import Version
+from perdure.node.registry.model import Deployment
 
 
 @pytest.fixture
@@ -208,3 +211,20 @@ def test_chance_rarely_raises_an_alarm(rate):
                 alarms += 1
                 break
     assert alarms <= 1
+
+
+def test_a_version_is_not_compared_with_every_record():
+    class Key(str):
+        comparisons = 0
+        __hash__ = str.__hash__
+
+        def __eq__(self, other):
+            Key.comparisons += 1
+            return super().__eq__(other)
+
+    deployment = Deployment("dp", "", "", True, 5, 5, 0, {})
+    versions = [Version("shop", str(number), [deployment]) for number in range(100)]
+    versions[-1].is_preferred = True
+    ledger = Ledger([VersionRecord(Key(each.key), 0) for each in versions])
+    assert len(ledger.judge({each.key: each for each in versions}, ())) == 1
+    assert Key.comparisons < 20 * len(versions)
