@@ -1,12 +1,15 @@
 """The interface of a partition's ordered key-value store, which ``lmdb_store.py`` implements.
 
 A commit is durable when it returns, and a crash can't corrupt the file. Only the storage thread
-writes, and reads see the same committed state until ``refresh`` is called. Callers always work with
-rows, however the file stores them (see ``lmdb_rows.py``).
+writes, and reads see the same committed state until ``refresh`` is called. Callers work with rows,
+however the file stores them (see ``lmdb_rows.py``), or with batches of rows (see ``batches.py``).
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from perdure.storage.batches import Batch, PackedBatch
 
 T = TypeVar("T")
 
@@ -46,6 +49,24 @@ class Snapshot(Protocol):
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
         """Like ``scan``, but starts at the end of the range and goes in descending order.
+
+        Raises:
+            PartitionUnavailable: The store was closed.
+        """
+        ...
+
+    def batch(self, lower: bytes, batch_bytes: int) -> "Batch | None":
+        """Returns the rows from ``lower`` on, up to about ``batch_bytes``, or None at the end.
+
+        This is many times faster than ``scan`` for reading the whole store.
+
+        Raises:
+            PartitionUnavailable: The store was closed.
+        """
+        ...
+
+    def scanned_share(self) -> float:
+        """Estimates the share of the store that ``scan`` and ``batch`` have read so far.
 
         Raises:
             PartitionUnavailable: The store was closed.
@@ -122,6 +143,14 @@ class KeyValueStore(Protocol):
         Raises:
             MapFull: The map is too small. Nothing was written.
             OSError: The disk failed or is full. Nothing was written.
+        """
+        ...
+
+    def add_batches(self, batches: "Sequence[PackedBatch]") -> None:
+        """Commits batches to a store that is being filled, keeping their blocks as they are.
+
+        The store must have no sorted runs, and no rows between a batch's first and last keys. This
+        otherwise behaves like ``commit`` with ``may_pack``.
         """
         ...
 

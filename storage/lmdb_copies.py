@@ -1,18 +1,19 @@
 """Copies an LMDB store while commits continue, for a backup or a compaction."""
 
 import fcntl
+import operator
 import os
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from itertools import pairwise
+from itertools import islice
 from pathlib import Path
 
 import lmdb
 
 from perdure.core.failpoint import failpoint
-from perdure.core.limits import MIB
-from perdure.storage.blocks import BlockDamaged, pack, pack_singly
+from perdure.core.limits import KIB
+from perdure.storage.blocks import BlockDamaged, pack_singly
 from perdure.storage.compaction import MissedChanges
 from perdure.storage.disk import sync_path
 from perdure.storage.kv_store import MapFull
@@ -20,6 +21,10 @@ from perdure.storage.lmdb_blocks import LAYOUT_KEY
 from perdure.storage.lmdb_files import DATA_FILE, META_PAGES, open_environment, write_commit
 from perdure.storage.lmdb_rows import Layout, RowReader, read_layout
 from perdure.storage.readahead import Readahead
+
+# A rewrite keeps or repacks each batch's blocks as a whole, and commits about 1 MiB at a time.
+_REWRITE_BATCH_BYTES = 128 * KIB
+_BATCHES_PER_COMMIT = 8
 
 
 class LmdbBackup:
@@ -74,18 +79,6 @@ class LmdbBackup:
             self._env.copyfd(descriptor, compact=True, txn=self.reader.txn)
         except lmdb.Error as error:
             raise OSError(str(error)) from error
-
-    def batches(self) -> Generator[list[tuple[bytes, bytes]]]:
-        """Yields all rows in order, in batches of about 1 MiB. Any thread may call this."""
-        batch, size = list[tuple[bytes, bytes]](), 0
-        with closing(self.reader.scan(b"")) as rows:
-            for row in rows:
-                batch.append(row)
-                size += len(row[0]) + len(row[1])
-                if size >= MIB:
-                    yield batch
-                    batch, size = [], 0
-        yield batch
 
     def release(self) -> None:
         """Ends the backup's read transaction. Calling this again does nothing."""
@@ -162,16 +155,16 @@ class LmdbCompaction:
         backup, last = self._backup, b""
         is_packed = read_layout(backup.reader.txn) is not Layout.PLAIN
         self._rewritten_bytes = 0
-        with closing(backup.batches()) as batches:
-            for batch in filter(None, batches):
+        with closing(backup.reader.batches(b"", _REWRITE_BATCH_BYTES)) as batches:
+            while group := list(islice(batches, _BATCHES_PER_COMMIT)):
                 self._check_not_cancelled()
-                keys, values = zip(*batch, strict=True)
-                if any(before >= key for before, key in pairwise((last, *keys))):
-                    raise OSError("the tables are damaged: their keys are out of order")
-                last = keys[-1]
-                entries = pack(keys, values) if is_packed else pack_singly(batch)
                 with copy.begin(write=True) as txn, txn.cursor() as cursor:
-                    cursor.putmulti(entries, append=True)
+                    for batch in group:
+                        if any(map(operator.ge, [last, *batch.keys], batch.keys)):
+                            raise OSError("the tables are damaged: their keys are out of order")
+                        last = batch.keys[-1]
+                        entries = batch.pack() if is_packed else pack_singly(list(batch.rows()))
+                        cursor.putmulti(entries, append=True)
                 done = backup.reader.scanned_count / backup.entry_count
                 self._rewritten_bytes = round(backup.copy_bytes * done)
                 failpoint("compaction.during_rewrite")

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from perdure.core.ids import PartitionId
+from perdure.storage.batches import Batch, PackedBatch, batch_rows
 from perdure.storage.disk import Disk, File
 from perdure.storage.kv_store import KeyValueStore, Snapshot
 
@@ -191,6 +192,9 @@ class MemoryStore:
         values.update(written)
         self.tables.committed = values
 
+    def add_batches(self, batches: Sequence[PackedBatch]) -> None:
+        self.commit([], [], [row for batch in batches for row in batch.rows()], may_pack=True)
+
     def refresh(self) -> None:
         self._visible = self.tables.rows
 
@@ -210,6 +214,7 @@ class MemorySnapshot:
     def __init__(self, values: Mapping[bytes, bytes], keys: Sequence[bytes] | None = None) -> None:
         self._values = values
         self._keys = keys if keys is not None else sorted(values)
+        self._scanned_count = 0
 
     def get(self, key: bytes) -> bytes | None:
         return self._values.get(key)
@@ -218,13 +223,25 @@ class MemorySnapshot:
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
         start, end = bisect_left(self._keys, lower), bisect_left(self._keys, upper)
-        return self._take(range(start, end), rows_max, bytes_max)
+        rows = self._take(range(start, end), rows_max, bytes_max)
+        self._scanned_count += len(rows)
+        return rows
 
     def scan_back(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
         start, end = bisect_left(self._keys, lower), bisect_left(self._keys, upper)
         return self._take(range(end - 1, start - 1, -1), rows_max, bytes_max)
+
+    def batch(self, lower: bytes, batch_bytes: int) -> Batch | None:
+        positions = range(bisect_left(self._keys, lower), len(self._keys))
+        keys = map(self._keys.__getitem__, positions)
+        batch = next(batch_rows(((key, self._values[key]) for key in keys), batch_bytes), None)
+        self._scanned_count += len(batch.keys) if batch else 0
+        return batch
+
+    def scanned_share(self) -> float:
+        return self._scanned_count / (len(self._keys) or 1)
 
     def _take(self, positions: range, rows_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
         rows: list[tuple[bytes, bytes]] = []

@@ -7,12 +7,13 @@ The status and metrics show the latest result for each partition.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
 from perdure.admin.maintenance.unsafe_close import UnsafeCloser
-from perdure.admin.problems.verification import Verification
+from perdure.admin.problems.verification import Stage, Verification
 from perdure.cluster.log.consistency_check import SegmentReport, Verifier, restrict_to_log
 from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import query_replica
@@ -44,8 +45,8 @@ class SealResult(msgspec.Struct, frozen=True):
     is_ended: bool
 
 
-CompareTables = Callable[[int], Awaitable[TablesComparison]]
-"""Compares the tables of a partition's replicas. May raise PerdureError."""
+CompareTables = Callable[[int, Callable[[int, bool], None]], Awaitable[TablesComparison]]
+"""Compares a partition's tables, and reports its progress. May raise PerdureError."""
 
 ReloadMeta = Callable[[], Awaitable[PartitionMeta]]
 """Returns a partition's current metadata. May raise PerdureError."""
@@ -208,10 +209,17 @@ class LogMaintenance:
         await cancel_and_wait(*self._under_way.values())
 
     async def _verify(self, partition: int, meta: PartitionMeta, reload: ReloadMeta) -> None:
+        verification = requested = self._results[partition]
+
+        def show(stage: Stage, percent: int) -> None:
+            self._results[partition] = replace(requested, stage=stage, percent=percent)
+
+        def show_tables(percent: int, is_recheck: bool) -> None:
+            show("recheck" if is_recheck else "tables", percent)
+
         async with self._one_at_a_time:
-            verification = self._results[partition]
             try:
-                reports = await self._verifier.verify(partition, meta)
+                reports = await self._verifier.verify(partition, meta, partial(show, "log"))
                 verification = replace(verification, reports=tuple(reports))
                 if not all(report.is_sound for report in reports):
                     remaining = _without_trimmed(reports, await reload())
@@ -222,10 +230,10 @@ class LogMaintenance:
             unreached = frozenset(member.node for member in absent if not self._is_lost(member))
             verification = replace(verification, unreached=unreached)
             if self._compare_tables is not None:
+                show("tables", 0)
                 try:
-                    verification = replace(
-                        verification, tables=await self._compare_tables(partition)
-                    )
+                    tables = await self._compare_tables(partition, show_tables)
+                    verification = replace(verification, tables=tables)
                 except PerdureError as failure:
                     verification = replace(verification, tables_failure=failure.message)
         self._record(replace(verification, ended_at_ms=self._clock.now_ms()))

@@ -1,11 +1,15 @@
 """The result of comparing a partition's replicas, which the status and the metrics report."""
 
+from typing import Literal
+
 import msgspec
 from msgspec.structs import replace
 
 from perdure.cluster.log.consistency_check import SegmentReport
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.table_digests import TablesComparison
+
+Stage = Literal["waiting", "log", "tables", "recheck"]
 
 
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
@@ -15,6 +19,9 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
     began_at_ms: int
     # None while the comparison is running.
     ended_at_ms: int | None = None
+    # What a running comparison is doing, and an estimate of how much of that is done.
+    stage: Stage = "waiting"
+    percent: int = 0
     reports: tuple[SegmentReport, ...] = ()
     # The nodes that didn't respond for their copies of the log. Disks that are permanently lost no
     # longer count as replicas.

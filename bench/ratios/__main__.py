@@ -15,7 +15,7 @@ from bench import sandbox
 from bench.intervals import Verdict
 from bench.loadgen import Generator
 from bench.processes import BenchFailed, SystemUnavailable
-from bench.ratios import calls, retries, sends, storage, tasks, timers
+from bench.ratios import calls, retries, sends, storage, tasks, timers, whole_tables
 from bench.ratios.rows import Measurement, Row, Run, format_table
 from bench.rounds import say
 from bench.shapes.node import Nodes
@@ -26,6 +26,7 @@ from perdure import TerminalError, Unreachable
 MEASUREMENTS: dict[str, Measurement] = {
     "keys": storage.measure_keys,
     "tables": storage.measure_tables,
+    "whole-tables": whole_tables.measure_whole_tables,
     "timers": timers.measure_timers,
     "bulk": tasks.measure_bulk,
     "queues": tasks.measure_queues,

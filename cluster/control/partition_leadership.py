@@ -35,6 +35,7 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Message, Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
+from perdure.cluster.protocol.table_digests import Digest, Hashing
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
@@ -62,12 +63,10 @@ class ReplicaPositions(msgspec.Struct, frozen=True):
     durable_lsn: int
     # How long proposals have been waiting without any commit.
     stalled_ms: int = 0
-    # The digest covers the tables as of this LSN. Both are 0 if no digest has been computed.
-    digest_lsn: int = 0
-    digest: int = 0
+    digest: Digest = Digest()
     applied_epoch: int = 0
     tables_generation: int = 0
-    hashing_lsn: int = 0
+    hashing: Hashing = Hashing()
     # True if a replica of the segment that this node writes has been sealed.
     is_partly_sealed: bool = False
 
@@ -398,11 +397,15 @@ def _news(report: ReplicaReport) -> tuple[int, ...]:
 def _report_of(slot: _Slot) -> ReplicaReport:
     positions = slot.replica.positions()
     report = slot.core.report(positions.applied_lsn, positions.durable_lsn)
-    report = replace(
-        report, tables_generation=positions.tables_generation, hashing_lsn=positions.hashing_lsn
+    digest, hashing = positions.digest, positions.hashing
+    return replace(
+        report,
+        applied_epoch=positions.applied_epoch if slot.core.meta.witnesses else 0,
+        tables_generation=positions.tables_generation,
+        digest_lsn=digest.lsn,
+        digest=digest.value,
+        is_digest_exact=digest.is_exact,
+        hashing_lsn=hashing.lsn,
+        hashing_step=hashing.step,
+        hashed_percent=hashing.percent,
     )
-    if slot.core.meta.witnesses:
-        report = replace(report, applied_epoch=positions.applied_epoch)
-    if not positions.digest_lsn:
-        return report
-    return replace(report, digest_lsn=positions.digest_lsn, digest=positions.digest)

@@ -6,7 +6,7 @@ and reads small chunks, so that it doesn't block any node.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 
 import msgspec
@@ -105,15 +105,30 @@ class Verifier:
         self._window = VERIFY_THROTTLED_WINDOW_RECORDS if is_throttled else VERIFY_WINDOW_RECORDS
         self._share = VERIFY_THROTTLED_SHARE if is_throttled else 1.0
 
-    async def verify(self, partition: int, meta: PartitionMeta) -> list[SegmentReport]:
+    async def verify(
+        self,
+        partition: int,
+        meta: PartitionMeta,
+        on_progress: Callable[[int], None] = lambda _percent: None,
+    ) -> list[SegmentReport]:
         """Verifies each segment of a partition's log, and returns one report per segment.
 
         Raises:
             LogDamaged: This node's log can't be read.
         """
-        return [await self._verify(partition, segment, meta.trim_lsn) for segment in meta.chain]
+        reports: list[SegmentReport] = []
 
-    async def _verify(self, partition: int, segment: SegmentMeta, trim_lsn: int) -> SegmentReport:
+        def report_share(share: float) -> None:
+            on_progress(int(100 * (len(reports) + share) / len(meta.chain)))
+
+        for segment in meta.chain:
+            report_share(0)
+            reports.append(await self._verify(partition, segment, meta.trim_lsn, report_share))
+        return reports
+
+    async def _verify(
+        self, partition: int, segment: SegmentMeta, trim_lsn: int, on_share: Callable[[float], None]
+    ) -> SegmentReport:
         states, upper = await self._settled_states(segment, partition)
         trimmed = max(trim_lsn - segment.base_lsn, 0)
         lower = max([trimmed, *(state.trim for state in states.values())])
@@ -124,6 +139,7 @@ class Verifier:
             began = loop.time()
             end = min(first + self._window, upper)
             await self._compare((partition, segment.index), responders, first, end, findings)
+            on_share((end - lower) / (upper - lower))
             await asyncio.sleep((loop.time() - began) * (1 / self._share - 1))
         # Records that were trimmed during the comparison are not missing.
         later = [await self._state(member, segment, partition) for member in responders]

@@ -95,6 +95,12 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     tables_generation: int = 0
     # The LSN for which a digest is being computed, or 0. Releases before 0.13.0 always send 0.
     hashing_lsn: int = 0
+    # Whether ``digest`` covers the rows byte for byte (see ``table_digests.py``).
+    is_digest_exact: bool = False
+    # Starts at 1 for each digest, and increases as it is computed. Release 0.13.0 always sends 0.
+    hashing_step: int = 0
+    # An estimate of how much of the tables that digest covers so far.
+    hashed_percent: int = 0
 
 
 class BackupSettings(msgspec.Struct, frozen=True, array_like=True):

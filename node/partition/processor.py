@@ -154,7 +154,7 @@ class Processor:
         self.store = store
         self.leader: LeaderDuties | None = None
         self.backup: Backup | None = None
-        self.on_comparison: Callable[[int, Snapshot], None] | None = None
+        self.on_comparison: Callable[[int, CompareTables, Snapshot], None] | None = None
         self.halted: InvariantViolation | None = None
         self.is_replicated = False  # If true, damaged tables are replaced, and the node stays up.
         self.known_version = known_version
@@ -176,7 +176,8 @@ class Processor:
         self._is_held = False
         self._pauses = 0
         self._is_comparison_due = False  # until the tables as of the last record are frozen
-        self._compared_lsn = 0
+        self._comparison = CompareTables()  # the latest such record
+        self._compared = 0, self._comparison  # the LSN and the record that a flush is for
         self._on_flushes_idle: Callable[[], None] | None = None
 
     # --- Applying -------------------------------------------------------------------------------
@@ -390,7 +391,7 @@ class Processor:
         if self.leader is not None:
             self.leader.act(actions, command)
         if isinstance(command, CompareTables) and self.on_comparison is not None:
-            self._is_comparison_due = True
+            self._is_comparison_due, self._comparison = True, command
             self._freeze_for_comparison()
 
     def _apply(
@@ -454,14 +455,15 @@ class Processor:
             self._is_comparison_due = False
         elif self.store.frozen is None:
             self._is_comparison_due = False
-            self._compared_lsn = self.store.applied_lsn
+            self._compared = self.store.applied_lsn, self._comparison
             self._submit_flush(self.store.freeze())
 
     def _report_comparison(self, flush: Flush) -> None:
-        if self.on_comparison is not None and flush.meta.applied_lsn == self._compared_lsn:
-            self._compared_lsn = 0
+        lsn, command = self._compared
+        if self.on_comparison is not None and flush.meta.applied_lsn == lsn:
+            self._compared = 0, command
             with suppress(PartitionUnavailable):  # too many readers
-                self.on_comparison(flush.meta.applied_lsn, self.store.kv_store.snapshot())
+                self.on_comparison(lsn, command, self.store.kv_store.snapshot())
 
     # --- Flushing -------------------------------------------------------------------------------
 

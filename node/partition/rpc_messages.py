@@ -162,7 +162,8 @@ class DeliveryRejected(Message, frozen=True, tag=0x040A):
 class TablesChunk(Message, frozen=True, tag=0x040B):
     """Part of the streamed response to ``CopyTables``: a batch of rows in key order.
 
-    The first row of the stream contains the applied LSN.
+    The first row of the stream contains the applied LSN and the apply version. From version 14, the
+    other pairs are blocks of rows (see ``node/snapshots/formats/table_parts.py``).
     """
 
     rows: tuple[tuple[bytes, bytes], ...]

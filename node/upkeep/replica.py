@@ -3,13 +3,14 @@
 from typing import Protocol
 
 from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.table_digests import Digest, Hashing
 
 
 class Replica(Protocol):
     """See ``PartitionReplica`` in ``node/runtime``."""
 
-    digest: tuple[int, int]
-    hashing_lsn: int
+    digest: Digest
+    hashing: Hashing
 
     @property
     def committed_lsn(self) -> int: ...

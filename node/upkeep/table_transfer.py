@@ -24,7 +24,6 @@ from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import DataDirectoryTooNew, PartitionUnavailable, PerdureError
 from perdure.core.executor import Executor, run_in_executor
 from perdure.core.ids import PartitionId
-from perdure.core.limits import TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.engine.commands.apply_version import PACKED_ROWS
@@ -38,6 +37,7 @@ from perdure.engine.tables.meta import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
+from perdure.node.snapshots.formats.table_parts import has_blocks, read_part, verify_part
 from perdure.node.upkeep.table_reader import TableReader
 from perdure.storage.kv_store import KeyValueStore, MapFull
 
@@ -84,9 +84,7 @@ class TableServer:
         snapshot = processor.store.kv_store.snapshot()
         try:
             lower, meta = _FIRST, snapshot.get(META_KEY)
-            while rows := await self._reader.run(
-                partial(snapshot.scan, lower, _BEYOND, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES)
-            ):
+            while rows := await self._reader.run(partial(read_part, snapshot, lower)):
                 # A receiver with a hung disk stays connected. Release the snapshot anyway, because
                 # LMDB can't reuse its pages and the file would keep growing.
                 timer, began = loop.call_later(stall_s, snapshot.close), loop.time()
@@ -333,7 +331,7 @@ async def replace_tables(
     lsn_min: int,
     check: Check = _accept_any,
 ) -> None:
-    """Replaces the store's contents with a stream of rows. See ``copy_tables``.
+    """Replaces the store's contents with a stream of parts. See ``copy_tables``.
 
     The applied LSN is written last. Until then, the store reports no applied records, so a
     cancellation or shutdown leaves nothing to flush.
@@ -341,22 +339,36 @@ async def replace_tables(
     A cancelled call may leave a commit running. That commit can't overlap with later ones, because
     all commits run on one thread.
     """
-    partition = store.opened_meta.partition
-    meta: Row | None = None
-    may_pack = False
-    async for rows in chunks:
-        if meta is None:  # The metadata row arrives first, but is written last.
-            meta = rows.pop(0)
-            may_pack = _check_meta(store, meta, lsn_min, check).apply_version >= PACKED_ROWS
-            store.reset()
-            marker = PARTIAL_KEY, b"1"
-            await _commit(store.kv_store, storage, [(_FIRST, _BEYOND)], [marker], may_pack)
-            store.reload()
-        await _commit(store.kv_store, storage, [], rows, may_pack)
-    if meta is None:
+    partition, tables = store.opened_meta.partition, store.kv_store
+    first = await anext(chunks, None)
+    if first is None:
         raise PartitionUnavailable(f"the source has no tables for partition {partition}")
-    await _commit(store.kv_store, storage, [(PARTIAL_KEY, PARTIAL_KEY + b"\0")], [meta], may_pack)
+    meta_row = first.pop(0)  # It arrives first, but is written last.
+    meta = _check_meta(store, meta_row, lsn_min, check)
+    may_pack = meta.apply_version >= PACKED_ROWS
+    store.reset()
+    await _commit(tables, storage, [(_FIRST, _BEYOND)], [(PARTIAL_KEY, b"1")], may_pack)
     store.reload()
+    after = META_KEY
+
+    async def add(part: list[Row]) -> None:
+        nonlocal after
+        if has_blocks(meta):
+            await _write(tables, storage, partial(_add_part, tables, part, after))
+        else:
+            await _commit(tables, storage, [], part, may_pack)
+        after = part[-1][0]
+
+    if first:
+        await add(first)
+    async for part in chunks:
+        await add(part)
+    await _commit(tables, storage, [(PARTIAL_KEY, PARTIAL_KEY + b"\0")], [meta_row], may_pack)
+    store.reload()
+
+
+def _add_part(tables: KeyValueStore, part: list[Row], after: bytes) -> None:
+    tables.add_batches([verify_part(part, after)])
 
 
 async def _prepend(
@@ -395,9 +407,13 @@ async def _commit(
     written: list[Row],
     may_pack: bool = False,
 ) -> None:
+    await _write(env, storage, partial(env.commit, cleared, [], written, may_pack))
+
+
+async def _write(env: KeyValueStore, storage: Executor, commit: Callable[[], None]) -> None:
     while True:
         try:
-            await run_in_executor(storage, lambda: env.commit(cleared, [], written, may_pack))
+            await run_in_executor(storage, commit)
         except MapFull:
             if not env.grow():
                 raise PartitionUnavailable("a snapshot is being copied: try again") from None

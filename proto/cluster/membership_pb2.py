@@ -24,17 +24,17 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&perdure/proto/cluster/membership.proto\x12\x0fperdure.cluster\"\n\n\x08Identify\"S\n\x04Peer\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x14\n\x0cstorage_uuid\x18\x04 \x01(\x0c\"w\n\x06Gossip\x12$\n\x05\x62\x65\x61ts\x18\x01 \x03(\x0b\x32\x15.perdure.cluster.Beat\x12\'\n\x06report\x18\x02 \x01(\x0b\x32\x17.perdure.cluster.Report\x12\x0c\n\x04\x65\x63ho\x18\x03 \x01(\x04\x12\x10\n\x08unstable\x18\x04 \x03(\r\"m\n\x04\x42\x65\x61t\x12\'\n\x06writer\x18\x01 \x01(\x0b\x32\x17.perdure.cluster.Writer\x12\r\n\x05\x63ount\x18\x02 \x01(\x04\x12-\n\tintention\x18\x03 \x01(\x0e\x32\x1a.perdure.cluster.Intention\"?\n\x06Writer\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\"\xa3\x02\n\x06Report\x12\x13\n\x0bloop_lag_ms\x18\x01 \x01(\x04\x12\x15\n\ris_disk_unfit\x18\x02 \x01(\x08\x12\x30\n\x08replicas\x18\x03 \x03(\x0b\x32\x1e.perdure.cluster.ReplicaReport\x12\x15\n\rapply_version\x18\x04 \x01(\r\x12\x10\n\x08\x63lock_ms\x18\x05 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x06 \x01(\r\x12\x14\n\x0cis_read_only\x18\x07 \x01(\x08\x12=\n\x0f\x62\x61\x63kup_settings\x18\x08 \x01(\x0b\x32\x1f.perdure.cluster.BackupSettingsH\x00\x88\x01\x01\x12\x13\n\x0bis_stopping\x18\t \x01(\x08\x42\x12\n\x10_backup_settings\"2\n\x0e\x42\x61\x63kupSettings\x12\x13\n\x0b\x64\x65stination\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\r\"\xeb\x01\n\rReplicaReport\x12\x11\n\tpartition\x18\x01 \x01(\r\x12#\n\x04role\x18\x02 \x01(\x0e\x32\x15.perdure.cluster.Role\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x13\n\x0b\x61pplied_lsn\x18\x04 \x01(\x04\x12\x13\n\x0b\x64urable_lsn\x18\x05 \x01(\x04\x12\x12\n\ndigest_lsn\x18\x06 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x07 \x01(\x04\x12\x15\n\rapplied_epoch\x18\x08 \x01(\x04\x12\x19\n\x11tables_generation\x18\t \x01(\x04\x12\x13\n\x0bhashing_lsn\x18\n \x01(\x04\"-\n\tNominated\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"8\n\x08HandOver\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\n\n\x02to\x18\x02 \x01(\r\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\"+\n\x07Offered\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"\r\n\x0bGetLastWork\"1\n\x08LastWork\x12\x12\n\nis_serving\x18\x01 \x01(\x08\x12\x11\n\tworked_ms\x18\x02 \x01(\x04*?\n\tIntention\x12\x08\n\x04WELL\x10\x00\x12\x0c\n\x08STOPPING\x10\x01\x12\x10\n\x0c\x46\x41ILING_OVER\x10\x02\x12\x08\n\x04GONE\x10\x03*;\n\x04Role\x12\x0c\n\x08\x46OLLOWER\x10\x00\x12\r\n\tCANDIDATE\x10\x01\x12\n\n\x06LEADER\x10\x02\x12\n\n\x06\x41\x42SENT\x10\x03\x32I\n\nMembership\x12;\n\x07GetPeer\x12\x19.perdure.cluster.Identify\x1a\x15.perdure.cluster.Peerb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&perdure/proto/cluster/membership.proto\x12\x0fperdure.cluster\"\n\n\x08Identify\"S\n\x04Peer\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x14\n\x0cstorage_uuid\x18\x04 \x01(\x0c\"w\n\x06Gossip\x12$\n\x05\x62\x65\x61ts\x18\x01 \x03(\x0b\x32\x15.perdure.cluster.Beat\x12\'\n\x06report\x18\x02 \x01(\x0b\x32\x17.perdure.cluster.Report\x12\x0c\n\x04\x65\x63ho\x18\x03 \x01(\x04\x12\x10\n\x08unstable\x18\x04 \x03(\r\"m\n\x04\x42\x65\x61t\x12\'\n\x06writer\x18\x01 \x01(\x0b\x32\x17.perdure.cluster.Writer\x12\r\n\x05\x63ount\x18\x02 \x01(\x04\x12-\n\tintention\x18\x03 \x01(\x0e\x32\x1a.perdure.cluster.Intention\"?\n\x06Writer\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x12\n\ngeneration\x18\x02 \x01(\x04\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\"\xa3\x02\n\x06Report\x12\x13\n\x0bloop_lag_ms\x18\x01 \x01(\x04\x12\x15\n\ris_disk_unfit\x18\x02 \x01(\x08\x12\x30\n\x08replicas\x18\x03 \x03(\x0b\x32\x1e.perdure.cluster.ReplicaReport\x12\x15\n\rapply_version\x18\x04 \x01(\r\x12\x10\n\x08\x63lock_ms\x18\x05 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x06 \x01(\r\x12\x14\n\x0cis_read_only\x18\x07 \x01(\x08\x12=\n\x0f\x62\x61\x63kup_settings\x18\x08 \x01(\x0b\x32\x1f.perdure.cluster.BackupSettingsH\x00\x88\x01\x01\x12\x13\n\x0bis_stopping\x18\t \x01(\x08\x42\x12\n\x10_backup_settings\"2\n\x0e\x42\x61\x63kupSettings\x12\x13\n\x0b\x64\x65stination\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\r\"\xb2\x02\n\rReplicaReport\x12\x11\n\tpartition\x18\x01 \x01(\r\x12#\n\x04role\x18\x02 \x01(\x0e\x32\x15.perdure.cluster.Role\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x13\n\x0b\x61pplied_lsn\x18\x04 \x01(\x04\x12\x13\n\x0b\x64urable_lsn\x18\x05 \x01(\x04\x12\x12\n\ndigest_lsn\x18\x06 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x07 \x01(\x04\x12\x15\n\rapplied_epoch\x18\x08 \x01(\x04\x12\x19\n\x11tables_generation\x18\t \x01(\x04\x12\x13\n\x0bhashing_lsn\x18\n \x01(\x04\x12\x17\n\x0fis_digest_exact\x18\x0b \x01(\x08\x12\x14\n\x0chashing_step\x18\x0c \x01(\x04\x12\x16\n\x0ehashed_percent\x18\r \x01(\r\"-\n\tNominated\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"8\n\x08HandOver\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\n\n\x02to\x18\x02 \x01(\r\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\"+\n\x07Offered\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"\r\n\x0bGetLastWork\"1\n\x08LastWork\x12\x12\n\nis_serving\x18\x01 \x01(\x08\x12\x11\n\tworked_ms\x18\x02 \x01(\x04*?\n\tIntention\x12\x08\n\x04WELL\x10\x00\x12\x0c\n\x08STOPPING\x10\x01\x12\x10\n\x0c\x46\x41ILING_OVER\x10\x02\x12\x08\n\x04GONE\x10\x03*;\n\x04Role\x12\x0c\n\x08\x46OLLOWER\x10\x00\x12\r\n\tCANDIDATE\x10\x01\x12\n\n\x06LEADER\x10\x02\x12\n\n\x06\x41\x42SENT\x10\x03\x32I\n\nMembership\x12;\n\x07GetPeer\x12\x19.perdure.cluster.Identify\x1a\x15.perdure.cluster.Peerb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'perdure.proto.cluster.membership_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_INTENTION']._serialized_start=1253
-  _globals['_INTENTION']._serialized_end=1316
-  _globals['_ROLE']._serialized_start=1318
-  _globals['_ROLE']._serialized_end=1377
+  _globals['_INTENTION']._serialized_start=1324
+  _globals['_INTENTION']._serialized_end=1387
+  _globals['_ROLE']._serialized_start=1389
+  _globals['_ROLE']._serialized_end=1448
   _globals['_IDENTIFY']._serialized_start=59
   _globals['_IDENTIFY']._serialized_end=69
   _globals['_PEER']._serialized_start=71
@@ -50,17 +50,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BACKUPSETTINGS']._serialized_start=747
   _globals['_BACKUPSETTINGS']._serialized_end=797
   _globals['_REPLICAREPORT']._serialized_start=800
-  _globals['_REPLICAREPORT']._serialized_end=1035
-  _globals['_NOMINATED']._serialized_start=1037
-  _globals['_NOMINATED']._serialized_end=1082
-  _globals['_HANDOVER']._serialized_start=1084
-  _globals['_HANDOVER']._serialized_end=1140
-  _globals['_OFFERED']._serialized_start=1142
-  _globals['_OFFERED']._serialized_end=1185
-  _globals['_GETLASTWORK']._serialized_start=1187
-  _globals['_GETLASTWORK']._serialized_end=1200
-  _globals['_LASTWORK']._serialized_start=1202
-  _globals['_LASTWORK']._serialized_end=1251
-  _globals['_MEMBERSHIP']._serialized_start=1379
-  _globals['_MEMBERSHIP']._serialized_end=1452
+  _globals['_REPLICAREPORT']._serialized_end=1106
+  _globals['_NOMINATED']._serialized_start=1108
+  _globals['_NOMINATED']._serialized_end=1153
+  _globals['_HANDOVER']._serialized_start=1155
+  _globals['_HANDOVER']._serialized_end=1211
+  _globals['_OFFERED']._serialized_start=1213
+  _globals['_OFFERED']._serialized_end=1256
+  _globals['_GETLASTWORK']._serialized_start=1258
+  _globals['_GETLASTWORK']._serialized_end=1271
+  _globals['_LASTWORK']._serialized_start=1273
+  _globals['_LASTWORK']._serialized_end=1322
+  _globals['_MEMBERSHIP']._serialized_start=1450
+  _globals['_MEMBERSHIP']._serialized_end=1523
 # @@protoc_insertion_point(module_scope)

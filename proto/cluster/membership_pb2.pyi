@@ -108,7 +108,7 @@ class BackupSettings(_message.Message):
     def __init__(self, destination: _Optional[int] = ..., key: _Optional[int] = ...) -> None: ...
 
 class ReplicaReport(_message.Message):
-    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch", "tables_generation", "hashing_lsn")
+    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch", "tables_generation", "hashing_lsn", "is_digest_exact", "hashing_step", "hashed_percent")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +119,9 @@ class ReplicaReport(_message.Message):
     APPLIED_EPOCH_FIELD_NUMBER: _ClassVar[int]
     TABLES_GENERATION_FIELD_NUMBER: _ClassVar[int]
     HASHING_LSN_FIELD_NUMBER: _ClassVar[int]
+    IS_DIGEST_EXACT_FIELD_NUMBER: _ClassVar[int]
+    HASHING_STEP_FIELD_NUMBER: _ClassVar[int]
+    HASHED_PERCENT_FIELD_NUMBER: _ClassVar[int]
     partition: int
     role: Role
     epoch: int
@@ -129,7 +132,10 @@ class ReplicaReport(_message.Message):
     applied_epoch: int
     tables_generation: int
     hashing_lsn: int
-    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ..., applied_epoch: _Optional[int] = ..., tables_generation: _Optional[int] = ..., hashing_lsn: _Optional[int] = ...) -> None: ...
+    is_digest_exact: bool
+    hashing_step: int
+    hashed_percent: int
+    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ..., applied_epoch: _Optional[int] = ..., tables_generation: _Optional[int] = ..., hashing_lsn: _Optional[int] = ..., is_digest_exact: _Optional[bool] = ..., hashing_step: _Optional[int] = ..., hashed_percent: _Optional[int] = ...) -> None: ...
 
 class Nominated(_message.Message):
     __slots__ = ("partition", "epoch")

@@ -16,6 +16,7 @@ from perdure.node.runtime.cluster_runtime import ClusterRuntime
 from perdure.node.runtime.partition_replica import PartitionReplica
 from perdure.node.upkeep import table_transfer
 from perdure.node.upkeep.table_transfer import Row
+from perdure.storage.batches import PackedBatch
 
 
 def run_seed(seed: int) -> Counter[str]:
@@ -67,6 +68,7 @@ async def _write_meta_first(
             everything = [(table_transfer._FIRST, table_transfer._BEYOND)]
             await table_transfer._commit(store.kv_store, storage, everything, [meta])
             store.reload()
+        rows = list(PackedBatch.verify(rows).rows()) if rows else []
         await table_transfer._commit(store.kv_store, storage, [], rows)
 
 

@@ -23,7 +23,7 @@ from perdure.cluster.protocol.table_digests import live_replicas
 from perdure.core.errors import MembershipRefused, StoreUnreadable
 from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.engine.tables.objects import StateEntry
-from perdure.node.upkeep.table_comparison import compare_now
+from perdure.node.upkeep.requested_comparison import compare_now
 
 PARTITION = 1
 _CALL_SECONDS = 60.0

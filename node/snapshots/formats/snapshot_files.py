@@ -7,11 +7,12 @@ verified. For that purpose, each document contains the cluster's fingerprint (in
 
 import threading
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+import zstandard
 
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 from perdure.core.failpoint import failpoint
@@ -24,8 +25,9 @@ from perdure.core.limits import (
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
-from perdure.node.snapshots.formats.row_chunks import unpack_rows
+from perdure.node.snapshots.formats.row_chunks import unpack_chunks
 from perdure.node.snapshots.formats.snapshot_format import (
+    BLOCK_PACKS_FORMAT,
     CLUSTER_KEY,
     PIN_KINDS,
     SETS_PREFIX,
@@ -58,6 +60,10 @@ from perdure.storage.object_store import ABSENT, ConditionFailed, ListedObject, 
 log = logger("snapshots")
 
 _COMPRESSION_LEVEL = 1
+_COMPRESSORS: dict[str, Callable[[bytes, int], bytes]] = {
+    "zlib": zlib.compress,
+    "zstd": zstandard.compress,
+}
 _SAVED_SHARE_MIN = 0.1
 # Chunks are uploaded concurrently but compressed one at a time, so that a snapshot uses at most one
 # CPU core.
@@ -118,7 +124,7 @@ def put_chunk(
     return put_data(store, key, content)
 
 
-def put_data(store: ObjectStore, key: str, content: bytes) -> Chunk:
+def put_data(store: ObjectStore, key: str, content: bytes, encoding: str = "zlib") -> Chunk:
     """Uploads a file chunk or a pack.
 
     The content is compressed if that saves at least 10%. Returns a manifest entry with the original
@@ -126,7 +132,7 @@ def put_data(store: ObjectStore, key: str, content: bytes) -> Chunk:
     """
     size = len(content)
     with _compressing:
-        stored, encoding = zlib.compress(content, _COMPRESSION_LEVEL), "zlib"
+        stored = _COMPRESSORS[encoding](content, _COMPRESSION_LEVEL)
         if len(stored) > size * (1 - _SAVED_SHARE_MIN):
             stored, encoding = content, "none"
         checksum = sha256(stored)
@@ -312,28 +318,35 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
         if chunk.encoding == "zlib":
             decoder = zlib.decompressobj()
             content = decoder.decompress(content, chunk.size)
+        elif chunk.encoding == "zstd":
+            # The size in the frame's header isn't trusted. One more byte reveals any excess.
+            content = zstandard.ZstdDecompressor().stream_reader(content).read(chunk.size + 1)
         elif chunk.encoding != "none":
             raise SnapshotForeign(
                 f"{key} has the unknown encoding {chunk.encoding}: use the release that wrote it"
             )
-    except zlib.error as error:
+    except (zlib.error, zstandard.ZstdError) as error:
         raise SnapshotDamaged(f"{key} can't be decompressed: {error}") from error
     if len(content) != chunk.size:
         raise SnapshotDamaged(f"{key} doesn't match the size in its manifest")
     return content
 
 
-def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
+def get_image(
+    store: ObjectStore, manifest: Manifest, *, checks_rows: bool = False
+) -> Iterator[ImagePart]:
     """Downloads and verifies a snapshot's data, one object at a time.
 
     A full snapshot (format 1) yields consecutive pieces of the table file as bytes. An incremental
-    snapshot yields a list of rows for each pack.
+    snapshot yields a list of chunks for each pack. See ``unpack_chunks`` for ``checks_rows``.
     """
     for number in range(len(manifest.chunks)):
         yield get_chunk(store, manifest, number)
+    has_blocks = manifest.format >= BLOCK_PACKS_FORMAT
     for pack in manifest.packs:
         key = pack_key(manifest.partition, pack.name)
-        yield unpack_rows(pack, _get_data(store, key, pack.stored))
+        content = _get_data(store, key, pack.stored)
+        yield unpack_chunks(pack, content, has_blocks=has_blocks, checks_rows=checks_rows)
 
 
 def install_snapshot(

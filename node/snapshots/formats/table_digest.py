@@ -1,14 +1,17 @@
-"""Computes a digest of a partition's tables, so that replicas can be compared.
+"""Computes digests of a partition's tables, so that replicas can be compared.
 
 During an upgrade, replicas may encode the same row differently, because a newer release can append
-fields. The new fields stay empty until the apply version is raised, so the digest ignores trailing
-empty fields. The metadata row is ignored too, because its format number depends on the release.
+fields. The new fields stay empty until the apply version is raised, so ``TableDigest`` ignores
+trailing empty fields. ``ExactDigest`` doesn't, which makes it several times as fast. Both ignore
+the metadata row, because its format number depends on the release.
 """
 
 import hashlib
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128
 
 from perdure.core.limits import KIB
 from perdure.engine.tables.meta import META_KEY
@@ -52,6 +55,39 @@ class TableDigest:
     def value(self) -> int:
         """Returns the digest of the rows that were read."""
         return int.from_bytes(self._hash.digest())
+
+
+class ExactDigest:
+    """Like ``TableDigest``, but hashes the rows as they are, a batch at a time.
+
+    Equal digests show that the tables are equal. Different ones may only mean that two releases
+    wrote the same row.
+    """
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        # Separate streams for keys and values don't depend on where a batch ends.
+        self._keys, self._values = xxh3_128(), xxh3_128()
+        self._lower = META_KEY + b"\0"
+
+    def read_chunk(self) -> bool:
+        """See ``TableDigest.read_chunk``."""
+        if (batch := self._snapshot.batch(self._lower, DIGEST_CHUNK_BYTES)) is None:
+            return False
+        self._keys.update(_encode_items(batch.keys))
+        self._values.update(_encode_items(batch.values))
+        self._lower = batch.upper
+        return True
+
+    def value(self) -> int:
+        """Returns the digest of the rows that were read."""
+        return xxh3_64_intdigest(self._keys.digest() + self._values.digest())
+
+
+def _encode_items(items: Sequence[bytes]) -> memoryview:
+    """Returns each item preceded by its length, which is a MessagePack array without its header."""
+    header_bytes = 1 if len(items) < 1 << 4 else 3 if len(items) < 1 << 16 else 5
+    return memoryview(msgspec.msgpack.encode(items))[header_bytes:]
 
 
 def normalize_row(value: bytes) -> bytes:

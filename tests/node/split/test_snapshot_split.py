@@ -33,6 +33,7 @@ from perdure.node.split import snapshot_split
 from perdure.node.split.snapshot_split import SplitTarget, split_set
 from perdure.node.streams.stream_followers import SERVICE, followers_key
 from perdure.node.streams.stream_patterns import Followed
+from perdure.storage.batches import PackedBatch
 from perdure.storage.lmdb_files import read_rows
 from perdure.storage.memory import MemoryStore, MemoryTables
 from perdure.storage.object_store import DirectoryStore
@@ -52,7 +53,9 @@ class Buckets:
         snapshot_files.claim_prefix(self.source, owner)
         members: list[SetMember] = []
         for partition in harness.partitions:
-            meta = install_tables([sorted(partition.tables().items())], folder / "tables")
+            meta = install_tables(
+                [[PackedBatch.of_rows(sorted(partition.tables().items()))]], folder / "tables"
+            )
             image = FolderImage(folder / "tables", meta)
             key = chunk_key(partition.number, meta.applied_lsn, "a", 0)
             chunk = snapshot_files.put_chunk(self.source, key, image, (0, image.size))

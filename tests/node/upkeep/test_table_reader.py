@@ -7,21 +7,28 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
+from perdure.cluster.protocol.table_digests import Digest
 from perdure.core.clock import SystemClock
 from perdure.core.errors import PartitionUnavailable
 from perdure.core.executor import SingleThreadExecutor
-from perdure.engine.tables.meta import META_KEY
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.engine.commands.commands import CompareTables
+from perdure.engine.tables.meta import META_KEY, Meta
 from perdure.node.partition.rpc_messages import CopyTables
-from perdure.node.snapshots.formats.table_digest import TableDigest
+from perdure.node.snapshots.formats.table_digest import ExactDigest
 from perdure.node.upkeep.table_comparison import TableComparer
 from perdure.node.upkeep.table_reader import TableReader
 from perdure.node.upkeep.table_transfer import TableServer
 from perdure.storage import lmdb_store
+from perdure.storage.batches import PackedBatch
 from perdure.storage.lmdb_store import LmdbStore
 
-ROWS = [(META_KEY, b"first"), *((b"\1%04d" % number, b"\1") for number in range(300))]
+META = msgspec.msgpack.encode(Meta(1, b"", 0, 7, 1, 0, apply_version=APPLY_VERSION))
+LATER_META = msgspec.msgpack.encode(Meta(1, b"", 0, 8, 1, 0, apply_version=APPLY_VERSION))
+ROWS = [(META_KEY, META), *((b"\1%04d" % number, b"\1") for number in range(300))]
 GATE_SECONDS = 10
 
 
@@ -47,12 +54,13 @@ class Node:
         self._serve = handler
 
     def start_digest(self, lsn: int = 7) -> asyncio.Task:
-        self._processor.on_comparison(lsn, self.tables.snapshot())
+        self._processor.on_comparison(lsn, CompareTables(), self.tables.snapshot())
         return self.tasks[-1]
 
     def start_transfer(self) -> asyncio.Task:
         async def copy() -> list[tuple[bytes, bytes]]:
-            return [row async for chunk in self._serve(None, CopyTables(0)) for row in chunk.rows]
+            parts = [chunk.rows async for chunk in self._serve(None, CopyTables(0))]
+            return [row for part in parts for row in PackedBatch.verify(part).rows()]
 
         return self.start("transfer", copy())
 
@@ -69,7 +77,7 @@ Run = Callable[[Callable[[Node], Awaitable[None]]], None]
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    gate, entered, take = threading.Event(), threading.Event(), lmdb_store._take
+    gate, entered, take = threading.Event(), threading.Event(), lmdb_store._first
 
     def take_slowly(*arguments):
         entered.set()
@@ -81,7 +89,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
         with closing(node.reader):
             await check(node)
 
-    monkeypatch.setattr(lmdb_store, "_take", take_slowly)
+    monkeypatch.setattr(lmdb_store, "_first", take_slowly)
     with closing(LmdbStore(tmp_path)) as tables:
         tables.commit([], [], ROWS)
         yield lambda check: asyncio.run(main(check))
@@ -96,10 +104,10 @@ def test_event_loop_runs_while_the_tables_are_read(run: Run) -> None:
         await digest
         assert await transfer == ROWS
         with closing(node.tables.snapshot()) as snapshot:
-            expected = TableDigest(snapshot)
+            expected = ExactDigest(snapshot)
             while expected.read_chunk():
                 pass
-        assert node.replica.digest == (7, expected.value())
+        assert node.replica.digest == Digest(7, expected.value(), is_exact=True)
         assert not node.has_snapshots()
 
     run(check)
@@ -142,7 +150,7 @@ def test_digest_is_dropped_if_the_map_grows_before_its_first_read(run: Run) -> N
     async def check(node: Node) -> None:
         node.gate.set()
         digest = node.start_digest()
-        node.tables.commit([], [], [(META_KEY, b"second")])
+        node.tables.commit([], [], [(META_KEY, LATER_META)])
         assert node.tables.grow()
         await digest
         assert node.replica.digest is None
@@ -154,7 +162,7 @@ def test_transfer_fails_if_the_map_grows_during_a_read(run: Run) -> None:
     async def check(node: Node) -> None:
         transfer = node.start_transfer()
         await node.wait_for_read()
-        node.tables.commit([], [], [(META_KEY, b"second")])
+        node.tables.commit([], [], [(META_KEY, LATER_META)])
         node.gate.set()
         assert node.tables.grow()
         with pytest.raises(PartitionUnavailable, match="changed while"):
@@ -181,7 +189,7 @@ def test_digest_that_is_superseded_before_it_starts_closes_its_snapshot(run: Run
     async def check(node: Node) -> None:
         node.gate.set()
         await asyncio.wait([node.start_digest(7), node.start_digest(8)])
-        assert node.replica.digest[0] == 8
+        assert node.replica.digest.lsn == 8
         assert not node.has_snapshots()
 
     run(check)

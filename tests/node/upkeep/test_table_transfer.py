@@ -16,12 +16,13 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler
 from perdure.core.errors import HistoryForsaken, PartitionUnavailable, StoreUnreadable
 from perdure.core.ids import PartitionId
-from perdure.engine.commands.apply_version import PACKED_ROWS
+from perdure.engine.commands.apply_version import COPIED_BLOCKS, PACKED_ROWS
 from perdure.engine.commands.commands import RECORD_KIND_COMMAND, Announce, encode_command
-from perdure.engine.tables.meta import META_KEY, Meta, drop_partial, read_meta
+from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta, drop_partial, read_meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
+from perdure.node.snapshots.formats import table_parts
 from perdure.node.snapshots.formats.table_digest import TableDigest
 from perdure.node.upkeep.table_reader import TableReader
 from perdure.node.upkeep.table_transfer import (
@@ -31,6 +32,7 @@ from perdure.node.upkeep.table_transfer import (
     TableDownload,
     TableServer,
     copy_tables,
+    replace_tables,
 )
 from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.kv_store import KeyValueStore, Snapshot
@@ -65,7 +67,7 @@ def test_copy_replaces_tables(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [PACKED_ROWS - 1, PACKED_ROWS])
+@pytest.mark.parametrize("version", [PACKED_ROWS - 1, PACKED_ROWS, COPIED_BLOCKS])
 def test_copy_of_plain_tables_is_packed_if_their_version_allows(
     tmp_path: Path, version: int
 ) -> None:
@@ -91,7 +93,36 @@ def test_copy_of_plain_tables_is_packed_if_their_version_allows(
         on_sim(check)
         assert digest(ours) == digest(theirs)
         assert not ours.usage.is_migrating
-    assert (BLOCK_MAGIC in (tmp_path / "ours/data.mdb").read_bytes()) is (version == PACKED_ROWS)
+    assert (BLOCK_MAGIC in (tmp_path / "ours/data.mdb").read_bytes()) is (version >= PACKED_ROWS)
+
+
+@pytest.mark.parametrize("fault", ["checksum", "key", "repeated"])
+def test_damaged_part_is_rejected_before_it_is_stored(monkeypatch, fault: str) -> None:
+    monkeypatch.setattr(table_parts, "TABLES_BATCH_BYTES", 4_096)
+    theirs = SimStore(_tables())
+    meta = Meta(STORE_FORMAT_VERSION, FINGERPRINT, 0, 2, 1, 0, apply_version=COPIED_BLOCKS)
+    rows = [(b"\1%05d" % number, b"\1") for number in range(ROWS)]
+    theirs.commit([], [], [(META_KEY, msgpack.encode(meta)), *rows])
+    first = table_parts.read_part(theirs.snapshot(), b"")
+    *second, (key, block) = table_parts.read_part(theirs.snapshot(), first[-1][0] + b"\0")
+    damaged = {
+        "checksum": [*second, (key, block[:-1] + bytes([block[-1] ^ 1]))],
+        "key": [*second, (key + b"\0", block)],
+        "repeated": first[-1:],
+    }
+
+    async def parts():
+        yield [*first]
+        yield damaged[fault]
+
+    async def check(_: FabricHarness) -> None:
+        store = _processor(SimStore(tables := _tables()), 3).store
+        with pytest.raises(PartitionUnavailable, match="sent damaged tables"):
+            await replace_tables(store, _thread(), parts(), 2)
+        assert store.applied_lsn == 0
+        assert max(tables.committed) == first[-1][0]
+
+    on_sim(check)
 
 
 @pytest.mark.parametrize(("lsn_min", "partition"), [(3, 0), (2, 1)])
@@ -382,7 +413,8 @@ class _ReplacedSnapshot(MemorySnapshot):
 
     def get(self, key: bytes) -> bytes | None:
         self._gets += 1
-        return super().get(key) if self._gets == 1 else b"later"
+        meta = msgpack.decode(super().get(key), type=Meta)
+        return msgpack.encode(meta if self._gets == 1 else replace(meta, applied_lsn=99))
 
 
 def _folder(folder: Path) -> Path:

@@ -89,10 +89,17 @@ function Comparison({ partition }) {
     .reduce((/** @type {number} */ sum, /** @type {any} */ range) => sum + range.upper_lsn - range.lower_lsn, 0);
   return html`<div class="actions">
     <${Act} title=${isRunning ? "Verifying …" : "Verify replicas"} target=${target} onDone=${() => (isAsked ? data.reload() : ask(true))} />
+    ${found?.progress && html`<span class="muted">${describeProgress(found.progress)}</span>`}
     ${found && !isRunning && html`<span class=${(found.is_sound || found.is_passing) && !caveat ? "muted" : "bad"} role="status">${found.failure ??
       (found.segments.every((/** @type {any} */ each) => each.is_sound) ? caveat ?? "All replicas match" : `${counted(count("diverging"), "record")} differ, ${grouped(count("missing"))} are missing, ${grouped(count("under_replicated"))} are under-replicated`)},
       <${Ago} at=${found.ended_at} />.</span>`}
   </div>`;
+}
+
+/** @param {{ stage: string, percent: number }} progress Of a running verification. */
+function describeProgress({ stage, percent }) {
+  if (stage === "waiting") return "Waiting for another verification to finish";
+  return `Comparing the ${stage === "log" ? "log" : "tables"}${stage === "recheck" ? " again" : ""}: ${percent}%`;
 }
 
 /**

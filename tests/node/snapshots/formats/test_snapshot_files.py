@@ -222,9 +222,9 @@ def test_chunks_are_compressed_if_worthwhile(content: bytes) -> None:
     )
     assert snapshot_files.get_chunk(store, manifest, 0) == content
     later = msgspec.structs.replace(
-        manifest, chunks=(msgspec.structs.replace(chunk, encoding="zstd"),)
+        manifest, chunks=(msgspec.structs.replace(chunk, encoding="brotli"),)
     )
-    with pytest.raises(SnapshotForeign, match="zstd"):
+    with pytest.raises(SnapshotForeign, match="brotli"):
         snapshot_files.get_chunk(store, later, 0)
 
 
@@ -354,8 +354,8 @@ def test_later_document_format_is_rejected() -> None:
     assert decode(content, SnapshotSet, "k") == document
     more = content.replace(b'"cluster"', b'"unheard_of": 1, "cluster"')
     assert decode(more, SnapshotSet, "k") == document
-    with pytest.raises(SnapshotForeign, match="format 3"):
-        decode(content.replace(b'"format": 1', b'"format": 3'), SnapshotSet, "k")
+    with pytest.raises(SnapshotForeign, match="format 4"):
+        decode(content.replace(b'"format": 1', b'"format": 4'), SnapshotSet, "k")
 
 
 def test_delete_snapshot(store: DirectoryStore, taken: Retained) -> None:

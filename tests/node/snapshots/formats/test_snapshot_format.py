@@ -54,7 +54,7 @@ def test_later_format_is_not_mistaken_for_damage():
     newest = replace(DOCUMENT, format=2)
     assert decode(encode(newest), SnapshotSet, "key") == newest
     with pytest.raises(SnapshotForeign):
-        decode(b'{"format": 3, "fingerprint": "f"}', SnapshotSet, "key")
+        decode(b'{"format": 4, "fingerprint": "f"}', SnapshotSet, "key")
 
 
 @pytest.mark.parametrize(("lsns", "newest", "archived"), [((), 0, 0), ((30, 20, 10), 30, 10)])

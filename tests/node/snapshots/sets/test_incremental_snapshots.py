@@ -17,7 +17,7 @@ from tests.support.whole_file_snapshots import RepositoryOfAnyRelease
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
-from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS, PACKED_ROWS
+from perdure.engine.commands.apply_version import COPIED_BLOCKS, INCREMENTAL_SNAPSHOTS, PACKED_ROWS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots.formats import snapshot_files
 from perdure.node.snapshots.formats.row_chunks import ChunkSizes, split_rows
@@ -208,7 +208,7 @@ def test_snapshot_of_format_1_stays_readable_beside_later_ones(destination: Dest
     assert b'"format": 1' in destination.bucket.objects[latest_key(0)][0]
 
 
-@pytest.mark.parametrize("version", [INCREMENTAL_SNAPSHOTS, PACKED_ROWS])
+@pytest.mark.parametrize("version", [INCREMENTAL_SNAPSHOTS, PACKED_ROWS, COPIED_BLOCKS])
 def test_tables_are_restored_from_the_packs_of_several_snapshots(
     destination: Destination, tmp_path: Path, version: int
 ) -> None:

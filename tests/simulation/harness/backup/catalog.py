@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import zstandard
 from tests.simulation.harness.backup.destination import Destination, Objects
+from tests.simulation.harness.environment.table_backup import rows_of
 
 from perdure.core.errors import PerdureError
 from perdure.node.snapshots.destination.generations import (
@@ -85,7 +86,8 @@ class Catalog:
         for member in document.members:
             manifest = read_usable_manifest(store, member.partition, member.snapshot, fingerprint)
             for part in get_image(store, manifest):
-                marks |= find_marks([part] if isinstance(part, bytes) else (v for _, v in part))
+                is_file = isinstance(part, bytes)
+                marks |= find_marks([part] if is_file else rows_of([part]).values())
         points = [Point(document.state_ms, marks)]
         for number in count(document.log.number) if document.log else ():
             position = ChainPosition(document.log.chain, number)

@@ -14,6 +14,7 @@ from tests.simulation.harness.backup.history import require
 from tests.simulation.harness.environment.object_store import SimBucket, SimObjectStore
 from tests.simulation.harness.environment.ports import SimEntropy
 from tests.simulation.harness.environment.step_threads import SimEvent, StepThreads
+from tests.support.planted_text import with_blocks
 
 from perdure.node.snapshots.destination.generations import FOLDERS_PREFIX
 from perdure.node.snapshots.formats.increment_format import LOG_PREFIX
@@ -73,9 +74,10 @@ class Destination:
         content = self.open({key: (stored, 0)}).get(key).content
         if LOG_PREFIX in key:
             return zstandard.decompress(content)
-        with suppress(zlib.error):
-            return zlib.decompress(content)
-        return content
+        with suppress(zlib.error, zstandard.ZstdError):
+            is_zstd = content.startswith(zstandard.FRAME_HEADER)
+            content = (zstandard if is_zstd else zlib).decompress(content)
+        return with_blocks(content)
 
 
 class SlowStore(SimObjectStore):

@@ -37,7 +37,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
 from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUnavailable
 from perdure.core.limits import TRIM_NEW_REPLICA_MS
 from perdure.node.runtime.cluster_runtime import ClusterPorts
-from perdure.node.upkeep import table_transfer
+from perdure.node.snapshots.formats import table_parts
 from perdure.node.upkeep.log_trimmer import WITHOUT_SNAPSHOTS
 
 KINDS = ("kill", "kill", "power", "stop", "freeze", "slow", "reset", "isolate", "unknown")
@@ -47,6 +47,7 @@ _FIRST_MACHINES = 3
 _MORE = ("again",) * 4
 _ACTIONS_MIN = 15
 _CHUNK_ROWS = 2
+_BATCH_BYTES = 100
 _SLOW_MS = 60.0
 
 
@@ -218,7 +219,9 @@ class GrowingCluster(SimulatedCluster):
 @contextmanager
 def small_chunks() -> Generator[None]:
     """Copies tables a few rows at a time while the block runs."""
-    with patch.object(table_transfer, "TABLES_CHUNK_ROWS", _CHUNK_ROWS):
+    with patch.multiple(
+        table_parts, TABLES_CHUNK_ROWS=_CHUNK_ROWS, TABLES_BATCH_BYTES=_BATCH_BYTES
+    ):
         yield
 
 

@@ -1,7 +1,10 @@
 """Images of a partition's tables in memory; simulates node/snapshots/formats/table_backup.py."""
 
+from bisect import bisect_left
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
+from functools import cached_property
+from hashlib import sha256
 
 import msgspec
 from tests.simulation.harness.environment.ports import SimTables
@@ -31,7 +34,15 @@ class SimImage:
         return self.content[offset : offset + size]
 
     def rows(self, lower: bytes) -> Generator[Row]:
-        yield from (row for row in rows_of([self.content]).items() if row[0] >= lower)
+        yield from self._rows[bisect_left(self._rows, (lower,)) :]
+
+    def hash_stored(self, lower: bytes, upper: bytes) -> bytes:
+        start, end = bisect_left(self._rows, (lower,)), bisect_left(self._rows, (upper,))
+        return sha256(msgspec.msgpack.encode(self._rows[start:end])).digest()
+
+    @cached_property
+    def _rows(self) -> list[Row]:
+        return list(rows_of([self.content]).items())
 
     def unlink(self) -> None:
         """Does nothing: the image has no folder."""
@@ -81,5 +92,5 @@ def rows_of(parts: Iterable[ImagePart]) -> dict[bytes, bytes]:
         if isinstance(part, bytes):
             content += part
         else:
-            rows += part
+            rows += (row for batch in part for row in batch.rows())
     return dict(msgspec.msgpack.decode(content, type=list[Row]) if content else sorted(rows))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from perdure.core.errors import OutcomeUnknown
-from perdure.node.upkeep.table_comparison import _begin_comparison
+from perdure.node.upkeep.requested_comparison import _begin_comparison
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -16,7 +16,7 @@ def test_outcome_of_a_cancelled_comparison_is_ignored(is_lost: bool) -> None:
         gateway = SimpleNamespace(
             partition_count=1, propose=lambda *arguments: proposals.put_nowait(arguments)
         )
-        task = asyncio.create_task(_begin_comparison(gateway, 0))
+        task = asyncio.create_task(_begin_comparison(gateway, 0, False))
         _, _, on_applied, on_lost = await proposals.get()
         task.cancel()
         if is_lost:
