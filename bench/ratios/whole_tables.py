@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.ratios.rows import Row, Run, measure_pairs
+from perdure.core.limits import TABLES_BATCH_BYTES
 from perdure.node.snapshots.formats.row_chunks import ChunkSizes, Packer, unpack_chunks
 from perdure.node.snapshots.formats.snapshot_format import Chunk
 from perdure.node.snapshots.formats.table_backup import FolderImage, install_tables, read_meta
@@ -17,8 +18,6 @@ from perdure.node.snapshots.formats.table_digest import ExactDigest
 from perdure.node.snapshots.formats.table_parts import verify_part
 from perdure.storage.lmdb_files import read_rows
 from perdure.storage.lmdb_store import LmdbStore
-
-_BATCH_BYTES = 1 << 20
 
 
 def measure_whole_tables(run: Run) -> Iterator[Row]:
@@ -63,7 +62,7 @@ def _copy(tables: Path, scratch: Path) -> None:
         closing(LmdbStore(scratch, 1 << 32)) as target,
     ):
         lower = b""
-        while batch := snapshot.batch(lower, _BATCH_BYTES):
+        while batch := snapshot.batch(lower, TABLES_BATCH_BYTES):
             target.add_batches([verify_part(list(batch.pack()), after=lower[:-1])])
             lower = batch.upper
 

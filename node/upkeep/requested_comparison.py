@@ -31,6 +31,8 @@ from perdure.node.routing.routed_gateway import RoutedGateway
 COMPARISON_REPEAT_MS = 10_000
 # How long a replica may make no progress before the comparison fails.
 COMPARISON_STALL_MS = 60_000
+# A replica that keeps abandoning its digest appears to advance, so repetitions are limited too.
+COMPARISON_REPEATS_MAX = 20
 
 OnProgress = Callable[[int, bool], None]
 """Receives the slowest replica's progress in percent, and whether this is a recheck."""
@@ -59,6 +61,7 @@ async def compare_now(
     loop, is_recheck = asyncio.get_running_loop(), need_recheck(reports)
     await _begin_comparison(gateway, partition, is_recheck)
     repeated_at = loop.time() + COMPARISON_REPEAT_MS / 1000
+    repeat_count = 0
     while True:
         meta = plane.membership.partitions[partition]
         comparison = compare_replicas(plane.detector, partition, meta)
@@ -73,6 +76,11 @@ async def compare_now(
             repeated_at = loop.time() + COMPARISON_REPEAT_MS / 1000
             on_progress(progress.percent, is_recheck)
         elif loop.time() >= repeated_at:
+            if (repeat_count := repeat_count + 1) > COMPARISON_REPEATS_MAX:
+                raise PartitionUnavailable(
+                    f"the comparison was started {repeat_count} times, but some replica always "
+                    "missed or abandoned it: see `perdure cluster status`, then verify again"
+                )
             await _begin_comparison(gateway, partition, is_recheck)
             repeated_at = loop.time() + COMPARISON_REPEAT_MS / 1000
         await asyncio.sleep(VERIFY_POLL_MS / 1000)

@@ -28,7 +28,7 @@ from perdure.cluster.protocol.table_digests import (
     need_recheck,
 )
 from perdure.core.clock import Clock
-from perdure.core.errors import PerdureError
+from perdure.core.errors import PartitionUnavailable, PerdureError
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
 from perdure.engine.commands.actions import Outcome
@@ -221,9 +221,10 @@ class TableComparer:
         def read_chunk() -> tuple[float, float] | None:
             # Timed on the thread, so that waiting for it doesn't lengthen the pause.
             began = self._clock.monotonic()
-            if not digest.read_chunk():
-                return None
-            return self._clock.monotonic() - began, snapshot.scanned_share()
+            has_more = digest.read_chunk()
+            if snapshot.get(META_KEY) != meta:
+                raise PartitionUnavailable("growing the map moved the snapshot to a later commit")
+            return (self._clock.monotonic() - began, snapshot.scanned_share()) if has_more else None
 
         try:
             while (read := await self._reader.run(read_chunk)) is not None:
@@ -232,11 +233,9 @@ class TableComparer:
                 await asyncio.sleep(
                     min(took_s * (1 / DIGEST_SHARE - 1), DIGEST_PAUSE_MS_MAX / 1000)
                 )
-            # Growing the map replaces snapshots.
-            is_whole = await self._reader.run(partial(snapshot.get, META_KEY)) == meta
         except PerdureError:
-            return  # the tables were closed
-        if is_whole and (replica := self._replicas.get(partition)) is not None:
+            return  # the tables were closed, or have changed
+        if (replica := self._replicas.get(partition)) is not None:
             replica.digest = Digest(lsn, digest.value(), is_exact)
             self._compared_at[partition] = self._clock.monotonic()
 

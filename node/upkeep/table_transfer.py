@@ -39,7 +39,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables, TablesChunk
 from perdure.node.snapshots.formats.table_parts import has_blocks, read_part, verify_part
 from perdure.node.upkeep.table_reader import TableReader
-from perdure.storage.kv_store import KeyValueStore, MapFull
+from perdure.storage.kv_store import KeyValueStore, MapFull, Snapshot
 
 if TYPE_CHECKING:  # only clusters transfer tables
     from perdure.node.snapshots.restore.snapshot_source import SnapshotSource
@@ -84,7 +84,7 @@ class TableServer:
         snapshot = processor.store.kv_store.snapshot()
         try:
             lower, meta = _FIRST, snapshot.get(META_KEY)
-            while rows := await self._reader.run(partial(read_part, snapshot, lower)):
+            while rows := await self._reader.run(partial(_read_unchanged, snapshot, meta, lower)):
                 # A receiver with a hung disk stays connected. Release the snapshot anyway, because
                 # LMDB can't reuse its pages and the file would keep growing.
                 timer, began = loop.call_later(stall_s, snapshot.close), loop.time()
@@ -95,11 +95,16 @@ class TableServer:
                 if loop.time() - began >= stall_s:
                     raise PartitionUnavailable("the tables were read too slowly: try again")
                 lower = rows[-1][0] + b"\0"
-            # Growing the map replaces snapshots.
-            if await self._reader.run(partial(snapshot.get, META_KEY)) != meta:
-                raise PartitionUnavailable("the tables changed while being copied: try again")
         finally:
             snapshot.close()
+
+
+def _read_unchanged(snapshot: Snapshot, meta: bytes | None, lower: bytes) -> list[Row]:
+    """Reads a part, unless growing the map has moved the snapshot to a later commit."""
+    part = read_part(snapshot, lower)
+    if snapshot.get(META_KEY) != meta:
+        raise PartitionUnavailable("the tables changed while being copied: try again")
+    return part
 
 
 class TableDownload:

@@ -81,7 +81,7 @@ def test_comparison_is_repeated_for_a_replica_that_has_missed_it() -> None:
 def test_requested_comparison_waits_for_large_tables() -> None:
     async def main(loop: SimLoop) -> None:
         cluster = await _start_steady(loop)
-        digests = list(map(_slow_down, cluster.lives(), (20, 5, 25)))
+        digests = list(map(_slow_down, cluster.lives(), (20, 5, 45)))
         found = await _compare(cluster)
         assert (found.right, found.wrong, found.skipped) == ((1, 2, 3), (), ())
         assert digests == [[found.lsn]] * 3
@@ -115,6 +115,22 @@ def test_requested_comparison_gives_up_on_a_replica_whose_disk_hangs() -> None:
         with pytest.raises(PartitionUnavailable, match="stopped reading its tables at 0%"):
             await _compare(cluster)
         assert loop.time() < 80
+        for life in cluster.lives():
+            await life.machine.end("kill")
+
+    run(4, main)
+
+
+def test_requested_comparison_gives_up_on_a_replica_that_always_abandons_it() -> None:
+    async def fail(_) -> None:
+        await asyncio.sleep(3)
+        raise PartitionUnavailable("the tables are closed")
+
+    async def main(loop: SimLoop) -> None:
+        cluster = await _start_steady(loop)
+        _find_follower(cluster).host.table_comparer._reader.run = fail
+        with pytest.raises(PartitionUnavailable, match="always missed or abandoned"):
+            await _compare(cluster)
         for life in cluster.lives():
             await life.machine.end("kill")
 

@@ -1,10 +1,15 @@
 """Which replicas have the right tables, by the digests in their reports."""
 
 import pytest
+from msgspec.structs import replace
 
 from perdure.cluster.protocol.failure_detector import ReplicaReport, Role
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.table_digests import TablesComparison, compare_tables
+from perdure.cluster.protocol.table_digests import (
+    ComparisonProgress,
+    TablesComparison,
+    compare_tables,
+)
 
 
 @pytest.mark.parametrize(
@@ -42,3 +47,13 @@ def test_comparison_waits_for_all_replicas() -> None:
 
 def _report(lsn: int, digest: int) -> ReplicaReport:
     return ReplicaReport(0, Role.FOLLOWER, 1, 100, 100, lsn, digest)
+
+
+def test_progress_leaves_out_a_replica_whose_release_does_not_report_it() -> None:
+    hashing = ReplicaReport(0, Role.FOLLOWER, 1, 9, 9, hashing_lsn=9)
+    reports = {1: hashing, 2: replace(hashing, hashing_step=5, hashed_percent=40)}
+    progress = ComparisonProgress(before=0)
+    for now in (0, 100):
+        progress.update(reports, now)
+    assert progress.percent == 40
+    assert [*progress.stalled(since=40)] == [2]

@@ -414,7 +414,7 @@ class _ReplacedSnapshot(MemorySnapshot):
     def get(self, key: bytes) -> bytes | None:
         self._gets += 1
         meta = msgpack.decode(super().get(key), type=Meta)
-        return msgpack.encode(meta if self._gets == 1 else replace(meta, applied_lsn=99))
+        return msgpack.encode(meta if self._gets <= 3 else replace(meta, applied_lsn=99))
 
 
 def _folder(folder: Path) -> Path:
