@@ -5,7 +5,7 @@ from contextlib import closing
 from itertools import pairwise
 
 import pytest
-from tests.storage.test_damaged_keys import flip_key, make_rows
+from tests.storage.random_tables import change_randomly, flip_key, make_rows
 from tests.support.planted_text import files_with, with_blocks
 from tests.support.sorted_runs import directory_of
 
@@ -13,7 +13,7 @@ from perdure.core.errors import StoreUnreadable
 from perdure.node.snapshots.formats.table_digest import ExactDigest
 from perdure.storage import lmdb_draining
 from perdure.storage.batches import PackedBatch
-from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged
+from perdure.storage.blocks import BlockDamaged
 from perdure.storage.lmdb_files import open_reader, read_rows
 from perdure.storage.lmdb_store import LmdbStore
 from perdure.storage.memory import MemorySnapshot
@@ -41,18 +41,6 @@ def digest_of(snapshot):
         while digest.read_chunk():
             pass
     return digest.value()
-
-
-def change_randomly(store, rows, dice, *, may_pack, may_start_runs):
-    deleted = dice.sample(sorted(rows), min(len(rows), dice.choice((0, 1, 40))))
-    tables, sizes = (0, 1, 1, 2, 19, 20, 77, 79), (0, 1, 30, 30, 300, 1_500, 9_000)
-    written = {
-        bytes([dice.choice(tables)]) + b"x" + dice.randbytes(2): dice.randbytes(dice.choice(sizes))
-        for _ in range(dice.choice((0, 1, 80)))
-    }
-    written |= {b"\2magic": BLOCK_MAGIC, b"\0xmagic": BLOCK_MAGIC} if not rows else {}
-    store.commit([], deleted, sorted(written.items()), may_pack, may_start_runs)
-    return {key: value for key, value in rows.items() if key not in deleted} | written
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -1,30 +1,13 @@
 """A flipped bit in one of LMDB's keys causes an error, and never a missing or misplaced row."""
 
 import random
-import re
 from contextlib import closing, suppress
 
 import pytest
+from tests.storage.random_tables import flip_key, make_rows
 
 from perdure.core.errors import StoreUnreadable
 from perdure.storage.lmdb_store import LmdbStore
-
-MARK = b"row:"
-TABLES = (b"\5", b"\6", b"\x09")
-
-
-def make_rows(rng):
-    sizes = (300, 300, 300, 300, 1500, 5000)
-    keys = [table + MARK + rng.randbytes(4) for table in TABLES for _ in range(40)]
-    return {key: rng.randbytes(rng.choice(sizes)) for key in sorted(keys)}
-
-
-def flip_key(file, rng):
-    """Damages a key in a leaf, in a branch or inside a block."""
-    content = bytearray(file.read_bytes())
-    start = rng.choice([each.start() for each in re.finditer(MARK, content)])
-    content[start + rng.choice((-1, 0, 4, 4, 5, 7))] ^= 1 << rng.randrange(8)
-    file.write_bytes(content)
 
 
 def check_reads(store, rows, rng):

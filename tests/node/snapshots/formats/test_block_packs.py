@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 import zstandard
 from msgspec.structs import replace
-from tests.node.snapshots.sets.test_incremental_snapshots import (
+from tests.node.snapshots.simulated_destination import (
     Destination,
     random_rows,
     set_of,
     with_meta,
 )
 from tests.simulation.harness.environment.table_backup import SimImage, image_of
-from tests.storage.test_batches import change_randomly
+from tests.storage.random_tables import change_randomly
 
 from perdure.core.errors import SnapshotDamaged
 from perdure.engine.commands.apply_version import COPIED_BLOCKS
