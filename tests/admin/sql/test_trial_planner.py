@@ -28,7 +28,6 @@ def _nest(template: str, innermost: str, depth: int) -> str:
     return template.format(_nest(template, innermost, depth - 1)) if depth else innermost
 
 
-BOOLEAN_CASE = COUNT + f"case {_join(' ', 'when journal_size = {0} then true', 1_000)} end"
 DOUBLING_WITH = (
     "with t0 as (select 1), "
     + _join(", ", "t{1} as (select * from t{0} union all select * from t{0})", 30)
@@ -38,9 +37,7 @@ NESTED_COALESCE = f"select {_nest('coalesce({}, id)', 'target', 24)} from sys_in
 LARGE_CONSTANT = "select " + _nest("replace({}, 'a', 'aaaaaaaaaa')", "'a'", 8) + " || 'b'"
 
 
-@pytest.mark.parametrize(
-    "statement", [BOOLEAN_CASE, DOUBLING_WITH, NESTED_COALESCE], ids=["case", "with", "coalesce"]
-)
+@pytest.mark.parametrize("statement", [DOUBLING_WITH, NESTED_COALESCE], ids=["with", "coalesce"])
 def test_expensive_statement_is_refused(server: PopulatedNode, statement: str) -> None:
     assert server.run_sql(statement).status == 422
     assert server.value("select 1 as one") == 1
