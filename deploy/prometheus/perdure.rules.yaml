@@ -108,12 +108,24 @@ groups:
         annotations:
           summary: "version {{ $labels.version }} in {{ $labels.cluster_name }} fails clearly more often than the last good one"
           description: "`perdure cluster status` shows the handlers. Deploy a fix, or run `perdure rollback`."
+      # A task's series appear with its first runs already counted, which `increase` would miss. Its handler's
+      # series are always present, so a task that has fewer samples has started from zero within the range.
+      - record: task:perdure_django_tasks:increase15m
+        expr: >-
+          (perdure_django_tasks_total and count_over_time(perdure_django_tasks_total[15m])
+          < ignoring (task) group_left count_over_time(perdure_invocations_total[15m]))
+          or increase(perdure_django_tasks_total[15m])
+      - record: task:perdure_django_task_unawaited_rejections:increase15m
+        expr: >-
+          (perdure_django_task_unawaited_rejections_total and count_over_time(perdure_django_task_unawaited_rejections_total[15m])
+          < ignoring (task) group_left count_over_time(perdure_unawaited_rejections_total[15m]))
+          or increase(perdure_django_task_unawaited_rejections_total[15m])
       - alert: PerdureFailureRateHigh
         # Django's tasks share a handler, which is reported only if none of its tasks is.
         expr: >-
-          (sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total{outcome=~"failed|timed_out"}[15m]))
-          / sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total[15m])) > 0.05
-          and sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total{outcome=~"failed|timed_out"}[15m])) >= 5)
+          (sum by (cluster_name, service, handler, task) (task:perdure_django_tasks:increase15m{outcome=~"failed|timed_out"})
+          / sum by (cluster_name, service, handler, task) (task:perdure_django_tasks:increase15m) > 0.05
+          and sum by (cluster_name, service, handler, task) (task:perdure_django_tasks:increase15m{outcome=~"failed|timed_out"}) >= 5)
           or on (cluster_name, service, handler)
           (sum by (cluster_name, service, handler) (increase(perdure_invocations_total{outcome=~"failed|timed_out"}[15m]))
           / sum by (cluster_name, service, handler) (increase(perdure_invocations_total[15m])) > 0.05
@@ -125,9 +137,9 @@ groups:
           description: "These invocations have ended, and won't be retried. `perdure invocations list --status failed` lists those that are retained, and `perdure invocations describe ID` shows the error."
       - alert: PerdureRejectionRateHigh
         expr: >-
-          (sum by (cluster_name, service, handler, task) (increase(perdure_django_task_unawaited_rejections_total[15m]))
-          / sum by (cluster_name, service, handler, task) (increase(perdure_django_tasks_total[15m])) > 0.9
-          and sum by (cluster_name, service, handler, task) (increase(perdure_django_task_unawaited_rejections_total[15m])) >= 5)
+          (sum by (cluster_name, service, handler, task) (task:perdure_django_task_unawaited_rejections:increase15m)
+          / sum by (cluster_name, service, handler, task) (task:perdure_django_tasks:increase15m) > 0.9
+          and sum by (cluster_name, service, handler, task) (task:perdure_django_task_unawaited_rejections:increase15m) >= 5)
           or on (cluster_name, service, handler)
           (sum by (cluster_name, service, handler) (increase(perdure_unawaited_rejections_total[15m]))
           / sum by (cluster_name, service, handler) (increase(perdure_invocations_total[15m])) > 0.9

@@ -10,6 +10,14 @@ RULES = Path(__file__).resolve().parents[3] / "deploy" / "prometheus" / "perdure
 
 
 @cache
-def alerts() -> list[dict[str, Any]]:
+def _rules() -> list[dict[str, Any]]:
     document = yaml.safe_load(RULES.read_text())
     return [rule for group in document["groups"] for rule in group["rules"]]
+
+
+def alerts() -> list[dict[str, Any]]:
+    return [rule for rule in _rules() if "alert" in rule]
+
+
+def recording_rules() -> list[dict[str, Any]]:
+    return [rule for rule in _rules() if "record" in rule]

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from tests.admin.metrics.alert_rules import alerts
+from tests.admin.metrics.alert_rules import alerts, recording_rules
 from tests.admin.metrics.series import series_names
 
 pytestmark = [
@@ -51,7 +51,7 @@ def ended(outcome: str, handler: str = "deliver", node: str = "fir") -> str:
 
 
 def task_ended(task: str, outcome: str) -> str:
-    return f"perdure_django_tasks_total outcome={outcome} handler=deliver task={task}"
+    return f"perdure_django_tasks_total outcome={outcome} handler=deliver task={task} node_name=fir"
 
 
 def backlog(batches: Mapping[int, int], start: int = 0) -> Scenario:
@@ -148,6 +148,23 @@ FIRING: dict[tuple[str, str], Scenario] = {
         ended("failed"): rising(1),
         ended("succeeded"): rising(1000),
     },
+    ("FailureRateHigh", "a task's first runs fail between two scrapes"): {
+        task_ended("invoice", "failed"): f"_x30 {steady(8)}",
+        ended("failed"): f"0+0x29 {steady(8)}",
+        ended("succeeded"): rising(1000),
+    },
+    ("FailureRateHigh", "a task fails as often as it had before a restart"): {
+        task_ended("invoice", "failed"): f"8+0x29 stale _x4 {steady(8)}",
+        ended("failed"): f"8+0x29 0+0x4 {steady(8)}",
+        ended("succeeded"): rising(1000),
+    },
+    ("RejectionRateHigh", "a task's first runs are rejected between two scrapes"): {
+        TASK_UNAWAITED: f"_x30 {steady(8)}",
+        task_ended("invoice", "rejected"): f"_x30 {steady(8)}",
+        UNAWAITED: f"0+0x29 {steady(8)}",
+        ended("rejected"): f"0+0x29 {steady(8)}",
+        ended("succeeded"): rising(1000),
+    },
     ("FailureRateHigh", "failures are spread over tasks"): {
         **{task_ended(task, "failed"): jump(2) for task in ("invoice", "thumbnail", "export")},
         ended("failed"): jump(6),
@@ -226,6 +243,10 @@ QUIET: dict[tuple[str, str], Scenario] = {
         **{ended(outcome): rising(100) for outcome in ("rejected", "canceled", "killed")},
     },
     ("FailureRateHigh", "a restart resets old failures"): {ended("failed"): "500+0x30 0+0x60"},
+    ("FailureRateHigh", "scrapes resume long after a task has failed"): {
+        task_ended("invoice", "failed"): f"8+0x9 _x30 {steady(8)}",
+        ended("failed"): f"8+0x9 _x30 {steady(8)}",
+    },
     ("FailureRateHigh", "a task fails occasionally"): {
         task_ended("invoice", "failed"): rising(1),
         task_ended("invoice", "succeeded"): rising(99),
@@ -310,7 +331,8 @@ def check(folder: Path, rule: str, scenario: Scenario, *, fires: bool) -> None:
     }
     inputs = [{"series": with_all_labels(name), "values": v} for name, v in scenario.items()]
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [expectation]}
-    (folder / "rules.yaml").write_text(json.dumps({"groups": [{"name": rule, "rules": [alert]}]}))
+    rules = [*(each for each in recording_rules() if each["record"] in alert["expr"]), alert]
+    (folder / "rules.yaml").write_text(json.dumps({"groups": [{"name": rule, "rules": rules}]}))
     (folder / "test.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": [test]}))
     command = ["promtool", "test", "rules", "test.yaml"]
     result = subprocess.run(command, cwd=folder, capture_output=True, text=True)

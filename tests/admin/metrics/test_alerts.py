@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.admin.metrics.alert_rules import alerts
+from tests.admin.metrics.alert_rules import alerts, recording_rules
 from tests.admin.metrics.series import series_names
 
 from perdure.admin.metrics.metric_types import Kind
@@ -33,11 +33,18 @@ _OF_CLUSTER = {
 }
 
 
+def without_records(expression: str) -> str:
+    """Replaces each recorded series with the counter whose labels it has."""
+    for rule in recording_rules():
+        expression = expression.replace(rule["record"], _NAME.findall(rule["expr"])[0])
+    return expression
+
+
 def test_alerts_use_existing_metrics_and_labels() -> None:
     known = series_names()
     for alert in alerts():
         # A fallback has fewer labels, so the annotations can only be checked against the rest.
-        preferred, *fallbacks = alert["expr"].split(" or on ")
+        preferred, *fallbacks = without_records(alert["expr"]).split(" or on ")
         name, annotated = alert["alert"], set(_LABEL.findall(str(alert["annotations"])))
         for expression in (preferred, *fallbacks):
             names = _NAME.findall(expression)

@@ -117,7 +117,12 @@ def _load_groups(durations: str) -> list[dict[str, Any]]:
     for group in groups:
         group["name"] += f"-{durations}"
         for rule in group["rules"]:
-            rule["labels"] = {**rule["labels"], "durations": durations}
+            # Each copy of the alerts reads its own copy of the recorded series.
+            rule["expr"] = rule["expr"].replace("task:", f"{durations}_task:")
+            if "record" in rule:
+                rule["record"] = f"{durations}_{rule['record']}"
+            else:
+                rule["labels"] = {**rule["labels"], "durations": durations}
     return groups
 
 
