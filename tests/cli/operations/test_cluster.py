@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 from tests.cli.terminal import Terminal
@@ -39,13 +40,27 @@ def test_status_shows_problems_first(terminal: Terminal, admin: FakeAdminServer)
     assert as_json.json == document
 
 
-def test_status_of_healthy_cluster(terminal: Terminal, admin: FakeAdminServer) -> None:
+@pytest.mark.parametrize(
+    ("counts", "is_complete", "line"),
+    [
+        ([], True, "The cluster is healthy.\n"),
+        ([1], True, "The cluster is healthy, but has 1 unresolved failure.\n"),
+        (
+            [900, 300],
+            False,
+            "The cluster is healthy, but has at least 1,200 unresolved failures.\n",
+        ),
+    ],
+)
+def test_status_of_healthy_cluster(terminal, admin, counts, is_complete, line):
     admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     disk = {"free_bytes": 900 << 20, "reserve_bytes": 70 << 20, "is_full": False}
     admin.documents["GET", "/perdure/disk"] = (200, disk)
+    failed = {"groups": [{"count": count} for count in counts], "is_complete": is_complete}
+    admin.documents["GET", "/perdure/overview/failed"] = (200, failed)
     done = terminal.type("cluster", "status", "--admin-url", admin.url)
     assert done.code == 0
-    assert "All is well." in done.out
+    assert line in done.out
     assert "900.0 MiB free, 70.0 MiB reserved" in done.out
 
 
