@@ -463,6 +463,12 @@ def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
             sentence=f"waiting for {worker_name(worker)}, which was running {step}, to reconnect",
             since=since,
         )
+    if session.is_awaiting_leader:
+        text = "waiting to start: the leader is checking that it isn't running elsewhere"
+        return Reason(code="node_busy", short="about to start", sentence=text, since=since)
+    if session.is_awaiting_rate:
+        text = "waiting to start: the rate limits of its pools are being checked"
+        return Reason(code="limited", short="about to start", sentence=text, since=since)
     if session.lacks_worker_slot:
         text = "waiting for a free slot: all workers of its service are at their concurrency limit"
         return Reason(code="service_busy", short="waiting for a slot", sentence=text, since=since)

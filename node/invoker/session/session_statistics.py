@@ -13,9 +13,13 @@ from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.session.retry_permits import AwaitedPermit
 from perdure.node.invoker.session.session_states import (
+    AwaitingExitStatus,
     AwaitingHost,
+    AwaitingLeadership,
     AwaitingLimiter,
+    AwaitingRate,
     AwaitingSlot,
+    AwaitingSteps,
     AwaitingWorker,
     BackingOff,
     Running,
@@ -51,6 +55,11 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     awaiting_on: Future | None
     # The next attempt is waiting for something other than a retry delay, such as a busy service.
     is_held_back: bool = False
+    # The node is confirming its leadership, or asking workers for an earlier leader's steps.
+    # Also true while a known step is in the way, for which the fields below are more specific.
+    is_awaiting_leader: bool = False
+    # The node is asking whether the rate limits of the invocation's pools allow it to start.
+    is_awaiting_rate: bool = False
     # Every worker is running its maximum number of steps.
     lacks_worker_slot: bool = False
     # No suitable worker is connected.
@@ -93,6 +102,8 @@ def statistics_of(session: "InvocationSession") -> SessionStatistics:
         awaiting_on=attempt.protocol.awaiting_on if attempt is not None else None,
         is_idle=attempt is not None and attempt.protocol.has_reported_wait,
         is_held_back=is_held_back(session),
+        is_awaiting_leader=isinstance(state, (AwaitingLeadership, AwaitingSteps)),
+        is_awaiting_rate=isinstance(state, AwaitingRate),
         lacks_worker_slot=lacks_worker_slot(session),
         lacks_process=lacks_process(session),
         is_incompatible=is_incompatible(session),
@@ -101,7 +112,7 @@ def statistics_of(session: "InvocationSession") -> SessionStatistics:
         steps=steps,
         is_behind_stopping_step=is_held_back(session) and placement.is_behind_stopping_step(),
         is_worker_unresponsive=worker is not None and not placement.is_responsive(worker.id),
-        is_suspect=placement.is_waiting_suspect,
+        is_suspect=placement.is_waiting_suspect or isinstance(state, AwaitingExitStatus),
     )
 
 

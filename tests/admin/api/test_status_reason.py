@@ -106,6 +106,21 @@ def facts(row: Invocation, **changes: object) -> ReasonInputs:
             "waiting to start: its service is busy with other attempts",
         ),
         (
+            facts(
+                INVOKED,
+                session=session(is_running=False, is_held_back=True, is_awaiting_leader=True),
+            ),
+            "node_busy",
+            "waiting to start: the leader is checking that it isn't running elsewhere",
+        ),
+        (
+            facts(
+                INVOKED, session=session(is_running=False, is_held_back=True, is_awaiting_rate=True)
+            ),
+            "limited",
+            "waiting to start: the rate limits of its pools are being checked",
+        ),
+        (
             facts(INVOKED, session=session()),
             "working",
             f"attempt 7 has been running since {format_time(2_500)}",
