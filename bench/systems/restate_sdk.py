@@ -25,7 +25,7 @@ from bench.processes import (
 )
 from bench.systems.base import System
 
-SDK_VERSION = "1.17.2"
+SDK_VERSION = "1.18.4"
 _SDK_WORKLOADS = frozenset({"start", "latency", "throughput", "object", "fan"})
 PLAIN_SERVICE = ROOT / "bench" / "apps" / "plain_service.py"
 
