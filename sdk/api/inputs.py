@@ -180,7 +180,11 @@ def _decode(
             declared = _choose_declaration(handler, attempt, declared)
             if not is_same(declared, declared_by(handler)):
                 return signature.complete(read_former(signature, declared, payload))
-        return signature.complete(signature.decode(payload))
+        given = signature.decode(payload)
+        # One caller's item mustn't fail a whole batch.
+        if signature.checks and not (_has_begun(attempt) or is_batch(handler)):
+            signature.check_constraints(given)
+        return signature.complete(given)
     except TerminalError as failure:
         if payload.startswith(_ENCODED):
             refuse(UndecodablePayload(_NO_CODEC))

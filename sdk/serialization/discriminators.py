@@ -1,7 +1,7 @@
 """Decodes discriminated unions by their tags, while ignoring the rest of ``Annotated``.
 
-Constraints in the annotation of a parameter or state field aren't enforced, but without its
-discriminator, pydantic would try every member of a union.
+A codec doesn't enforce the constraints of a parameter (see ``constraints``) or state field, but
+without its discriminator, pydantic would try every member of a union.
 """
 
 import sys

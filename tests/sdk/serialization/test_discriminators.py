@@ -84,7 +84,7 @@ def test_fault_in_the_selected_member_is_not_a_bad_request() -> None:
         decode(Payment, b'{"kind": "transfer", "iban": "offline"}')
 
 
-def test_constraints_are_not_enforced() -> None:
+def test_codec_ignores_constraints() -> None:
     assert decode(Annotated[int, Field(gt=0)], b"0") == 0
     hint = tuple[Annotated[list[Payment], Field(max_length=0)], Annotated[int, Field(gt=0)]]
     assert decode(hint, b"[[%b], 0]" % CARD_JSON) == ([CARD], 0)
