@@ -16,7 +16,7 @@ from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.error_codec import from_failure, recorded_class, to_failure
 from perdure.sdk.serialization.json_text import join_items, split_items
-from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
+from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, has_full_coverage, make_token
 
 # Error text is truncated before it is encoded, because truncated ciphertext is useless. These sizes
 # leave room for base64 and codec overhead within the size limits for events and errors.
@@ -163,7 +163,7 @@ class _EncodedPayloads(Payloads):
 
     def __init__(self, codec: PayloadCodec) -> None:
         self.codec = codec
-        self.covers_text = bool(getattr(codec, "full_coverage", False))
+        self.covers_text = has_full_coverage(codec)
 
     def encode(self, content: bytes) -> bytes:
         return _call_unwatched(self.codec.encode, content)

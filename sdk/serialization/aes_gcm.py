@@ -15,8 +15,7 @@ from collections.abc import Mapping
 
 from perdure.core.entropy import SystemEntropy
 from perdure.sdk.errors import UndecodablePayload
-from perdure.sdk.mistakes import issue_warning
-from perdure.sdk.serialization.payloads import ENCRYPTED, PayloadCodec
+from perdure.sdk.serialization.payloads import ENCRYPTED, PayloadCodec, has_full_coverage
 
 _KEY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
 _KEY_BYTES, _SALT_BYTES, _NONCE_BYTES = 32, 12, 12
@@ -72,11 +71,9 @@ class AesGcmCodec:
         if not encrypt and not accept_plaintext and previous is None:
             raise ValueError("encrypt=False writes plaintext, which accept_plaintext=False rejects")
         if not accept_plaintext and previous is not None:
-            issue_warning(
-                "plaintext-accepted",
-                "accept_plaintext=False has no effect, because the previous codec decodes every "
-                "payload that AesGcmCodec didn't encrypt. Remove previous to require encryption",
-                stacklevel=2,
+            raise ValueError(
+                "accept_plaintext=False would have no effect, because the previous codec decodes "
+                "every payload that AesGcmCodec didn't encrypt. Remove previous or accept_plaintext"
             )
         self._cipher, self._invalid_tag = AESGCM, InvalidTag
         self._keys = {id: _read_key(id, key) for id, key in keys.items()}
@@ -84,7 +81,7 @@ class AesGcmCodec:
         self._accepts_plaintext = accept_plaintext
         self._encrypts = encrypt
         self._leaves_plaintext_unchanged = previous is None and type(self) is AesGcmCodec
-        self.full_coverage: bool = encrypt or getattr(previous, "full_coverage", False)
+        self.full_coverage: bool = encrypt or has_full_coverage(previous)
 
     def encode(self, content: bytes) -> bytes:
         """Encrypts a payload with the first key. See ``PayloadCodec.encode``.

@@ -22,9 +22,9 @@ class PayloadCodec(Protocol):
 
     The server stores what ``encode`` returns. Workers and clients must use the same codec.
 
-    A codec covers arguments, results, state, signals, promises and progress. If it has the
-    attribute ``full_coverage = True``, it also covers errors and streams, and any exception in
-    ``decode`` pauses the invocation.
+    A codec covers arguments, results, state, signals, promises, progress, errors and streams, and
+    any exception in ``decode`` pauses the invocation. With the attribute ``full_coverage = False``,
+    errors and streams stay in plain text, and such an exception is treated like any other.
     """
 
     def encode(self, content: bytes) -> bytes:
@@ -42,6 +42,11 @@ class PayloadCodec(Protocol):
             content: Bytes that ``encode`` returned.
         """
         ...
+
+
+def has_full_coverage(codec: PayloadCodec | None) -> bool:
+    """Returns whether a codec applies to errors and streams too."""
+    return codec is not None and bool(getattr(codec, "full_coverage", True))
 
 
 def decode_text(text: str, codec: PayloadCodec | None) -> str:

@@ -295,20 +295,17 @@ def test_search_finds_the_secrets_without_a_codec(tmp_path: Path) -> None:
     assert [each for each in PLACES if secret(each).encode() not in stored] == ["item"]  # base64
 
 
-def test_earlier_codec_covers_errors_only_if_it_opts_in(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_custom_codec_covers_errors_unless_it_opts_out(tmp_path: Path) -> None:
     async def work(engine: Embedded) -> None:
         with pytest.raises(TerminalError, match=secret("promise")):
             await engine.call(Review("a").run)
 
     codec: Any = Scrambling()
-    run(tmp_path / "before", codec, work)
-    assert secret("promise").encode() in read_all(tmp_path / "before")
-    codec.full_coverage = True
-    run(tmp_path / "after", codec, work)
-    assert secret("promise").encode() not in read_all(tmp_path / "after")
-    assert caplog.text.count("Scrambling leaves errors and streams in plain text") == 1
+    run(tmp_path / "default", codec, work)
+    assert secret("promise").encode() not in read_all(tmp_path / "default")
+    codec.full_coverage = False
+    run(tmp_path / "partial", codec, work)
+    assert secret("promise").encode() in read_all(tmp_path / "partial")
 
 
 @pytest.mark.parametrize("codec", [CODEC, Scrambling()])

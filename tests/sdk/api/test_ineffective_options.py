@@ -1,4 +1,4 @@
-"""A declaration that has no effect causes a warning, and the program keeps working."""
+"""A declaration that has no effect causes a warning, or an error if it matters for safety."""
 
 import pickle
 from datetime import timedelta
@@ -40,8 +40,7 @@ def test_default_delay_gives_way_without_a_warning(option: str, delay: float) ->
     assert pickle.loads(pickle.dumps(Retry(**{option: delay}))).delay(1) == delay
 
 
-def test_previous_codec_that_overrides_accept_plaintext_is_reported() -> None:
+def test_previous_codec_that_overrides_accept_plaintext_is_rejected() -> None:
     previous = AesGcmCodec({"1": bytes(32)})
-    with pytest.warns(RuntimeWarning, match="accept_plaintext=False has no effect"):
-        codec = AesGcmCodec({"2": bytes(32)}, previous=previous, accept_plaintext=False)
-    assert codec.decode(b"plain") == b"plain"
+    with pytest.raises(ValueError, match="accept_plaintext=False would have no effect"):
+        AesGcmCodec({"2": bytes(32)}, previous=previous, accept_plaintext=False)

@@ -29,6 +29,8 @@ from perdure.sdk.serving.endpoint import Endpoint
 class Inverting:
     """Stands for an encryption."""
 
+    full_coverage = False  # like a codec of Restate's SDK
+
     def encode(self, content: bytes) -> bytes:
         return bytes(byte ^ 0xFF for byte in content)
 
