@@ -8,7 +8,6 @@ import msgspec
 from perdure.proto.automatic_keys import is_automatic
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
-from perdure.sdk.client.idempotency_keys import find_key
 from perdure.sdk.client.responses import RetriedResponse
 from perdure.web.buffered_response import WholeResponse
 
@@ -26,7 +25,6 @@ class Receipt:
     ) -> None:
         self.is_new: bool | None = None
         self._may_join = may_join(handler, headers)
-        key = key or find_key(headers)
         self._has_automatic_key = handler.kind != "WORKFLOW" and (not key or is_automatic(key))
 
     def read(self, response: WholeResponse) -> str:

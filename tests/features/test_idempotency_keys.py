@@ -3,7 +3,6 @@
 import pytest
 
 from perdure import Embedded, Service, SyncClient, TerminalError
-from perdure.sdk import mistakes
 
 orders = Service("PaddedOrders", elsewhere=True)
 
@@ -43,18 +42,7 @@ def test_call_from_a_handler_is_found_by_its_exact_key(client):
 
 
 @pytest.mark.parametrize("name", ["idempotency-key", "Idempotency-Key"])
-def test_key_in_the_headers_gets_one_warning(client, name, caplog, monkeypatch):
-    monkeypatch.setattr(mistakes, "reported", set())
+def test_key_in_the_headers_is_rejected(client, name):
     client.using(idempotency_key="a", headers={"accept-language": "en"}).call(confirm, "a")
-    assert not caplog.records
-    for key in "secret 1", "secret 2":
-        assert client.using(headers={name: key}).call(confirm, key) == key
-    [message] = caplog.messages
-    assert "idempotency_key=" in message and "secret" not in message
-
-
-@pytest.mark.filterwarnings("ignore:perdure.idempotency-header")
-def test_forwarded_headers_do_not_merge_calls(client, caplog):
-    calls = client.using(headers={"idempotency-key": "checkout 17"})
-    assert [calls.call(confirm, "tea"), calls.call(confirm, "milk")] == ["tea", "milk"]
-    assert not caplog.records
+    with pytest.raises(ValueError, match="idempotency_key="):
+        client.using(headers={name: "checkout 17"})

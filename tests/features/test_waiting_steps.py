@@ -184,8 +184,8 @@ def test_fixture_stops_retrying_an_endless_step_in_a_pool(durable):
         _ = durable.run(retry_in_pool).result
 
 
-def test_options_for_an_existing_step_cause_a_warning():
-    with pytest.warns(RuntimeWarning, match=r"passes retry to.*slow\.using\("):
+def test_options_for_an_existing_step_are_rejected():
+    with pytest.raises(TypeError, match=r"passes retry to.*slow\.using\("):
         step(slow, retry=Retry(tries=1))
     assert step(transfer, name="transfer").options == transfer.options
 

@@ -34,7 +34,6 @@ from perdure import (
 )
 from perdure.django import aclient, client, delivery
 from perdure.django.tasks_api import task_backends
-from perdure.sdk import mistakes
 from perdure.testing import Durable
 
 steps = Service("ClientSteps", elsewhere=True)
@@ -172,18 +171,10 @@ def test_id_before_the_commit_ignores_spaces_around_the_key(engine, key):
     assert started.result() == "a"
 
 
-@pytest.mark.filterwarnings("ignore:perdure.idempotency-header")
-def test_id_before_the_commit_allows_for_a_key_in_the_headers(engine):
-    with transaction.atomic():
-        started = client.using(headers={"Idempotency-Key": "order 1"}).send(echo, "a")
-    assert started.result() == "a"
-
-
 @pytest.mark.parametrize("each", [client, aclient], ids=["client", "aclient"])
-def test_key_in_the_headers_gets_a_warning(each, caplog, monkeypatch):
-    monkeypatch.setattr(mistakes, "reported", set())
-    each.using(headers={"idempotency-key": "order 1"})
-    assert "idempotency_key=" in caplog.text
+def test_key_in_the_headers_is_rejected(each):
+    with pytest.raises(ValueError, match="idempotency_key="):
+        each.using(headers={"idempotency-key": "order 1"})
 
 
 def test_is_new_is_unknown_until_the_commit(engine):
