@@ -1,4 +1,4 @@
-"""Stops a handler that connects, starts a process or writes a file between steps.
+"""Stops a handler that connects, starts a process or changes a file between steps.
 
 An audit hook would slow down the whole process, and wouldn't see a connection that is already open.
 Datagrams are allowed, because they usually carry metrics.
@@ -13,7 +13,7 @@ import sys
 from asyncio import _get_running_loop
 from collections.abc import Callable
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from importlib import import_module
 from types import FrameType
 from typing import TYPE_CHECKING, Any
@@ -36,6 +36,7 @@ FILE_MODULES = (
 """The standard library's modules that access files or start threads on behalf of their caller."""
 MOVE_TO_A_STEP = "A replay would repeat this side effect, so move it into a function with @step"
 _WRITING_MODES = frozenset("wax+")
+_REMOVALS = {"removes": ("remove", "rmdir", "unlink"), "renames": ("rename", "replace")}
 
 
 def guard_effects() -> None:
@@ -48,6 +49,9 @@ def guard_effects() -> None:
         _guard_method(import_module("ssl").SSLSocket, "send", _check_send)
     _guard_method(subprocess.Popen, "__init__", lambda _: check_effect("starts a process"))
     replace_function(os, "system", _run_command)
+    for verb, names in _REMOVALS.items():
+        for name in names:
+            replace_function(os, name, partial(_remove_file, verb))
     vars(builtins)["open"] = replace_function(io, "open", _open_file)
     with suppress(ImportError):  # ``sqlite3`` is slow to import, and takes the function from here
         connect = replace_function(import_module("_sqlite3"), "connect", _open_database)
@@ -135,6 +139,38 @@ def _open_file(
             if is_own_call(frame) and not os.fsdecode(path).startswith("/dev/"):
                 check_effect(f"opens {os.fsdecode(path)}")
     return original(*args, **kwargs)
+
+
+def _remove_file(
+    verb: str, original: Callable[..., Any], frame: FrameType | None, /, *args: Any, **kwargs: Any
+) -> Any:
+    if isinstance(_get_running_loop(), DurableLoop):
+        # ``tempfile`` removes only what the same attempt has created.
+        while frame and (package := package_of(frame)) in FILE_MODULES and package != "tempfile":
+            frame = frame.f_back
+        if is_own_call(frame):
+            path = args[0] if args else kwargs.get("path", kwargs.get("src"))
+            _check_removal(f"{verb} {path}", path, kwargs.get("dir_fd", kwargs.get("src_dir_fd")))
+    return original(*args, **kwargs)
+
+
+def _check_removal(effect: str, path: Any, folder: int | None) -> None:
+    """Stops even a replay if the file exists, because the first run can't have seen that one.
+
+    The exception is an old journal that has passed another side effect, which may have created it.
+    """
+    attempt = _find_attempt()
+    if attempt is not None and attempt.journal.peek() and attempt.passed_fault is None:
+        with suppress(OSError):
+            os.lstat(path, dir_fd=folder)
+            if attempt.observer is None:
+                text = (
+                    f"{attempt.loop.find_caller()} {effect}, which has been created since the line "
+                    "first ran. Move this into a function with @step, and skip it for invocations "
+                    'that are past this point with `if perdure.changed("...")`'
+                )
+                stop_now(attempt, SideEffect(text))
+    check_effect(effect)
 
 
 def _open_database(original: Callable[..., Any], _: object, /, *args: Any, **kwargs: Any) -> Any:

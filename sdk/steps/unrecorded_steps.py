@@ -1,4 +1,4 @@
-"""Reports steps that are called in a thread that a handler has started or given work to.
+"""Stops steps that are called in a thread that a handler has started or given work to.
 
 Only the handler's own thread can add to the journal. In any other thread, a step runs as a plain
 function, and therefore runs again in every replay.
@@ -6,20 +6,15 @@ function, and therefore runs again in every replay.
 
 import asyncio
 import threading
-from functools import lru_cache
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, ref
 
 from perdure.sdk import strict_mode
-from perdure.sdk.errors import OutsideStep
-from perdure.sdk.mistakes import log_warning
+from perdure.sdk.errors import OutsideStep, SideEffect
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.stdlib_patches import Job
 from perdure.sdk.source_location import find_user_code
 from perdure.sdk.steps.current_step import running_step, stand_in
-
-# Every replay repeats the mistake, so each line is logged only once.
-_WARNINGS_MAX = 10_000
 
 
 class Delegation(NamedTuple):
@@ -52,11 +47,11 @@ def run_delegated(delegation: Delegation, job: Job, /, *args: Any, **kwargs: Any
 
 
 def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:
-    """Logs a warning if a step is about to run unrecorded on behalf of a handler.
+    """Pauses the invocation if a step is about to run unrecorded on behalf of its handler.
 
     Raises:
-        OutsideStep: In strict mode, instead of the warning. The handler's attempt fails too,
-            because it may never look at the thread's result. An at-most-once step always raises.
+        OutsideStep: The step mustn't run. The handler's attempt ends too, because it may never look
+            at the thread's result. An at-most-once step raises even if there is no attempt to end.
     """
     delegation = find_delegation()
     if delegation is None or running_step.get() or stand_in.get():
@@ -71,11 +66,9 @@ def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:
     if attempt is not None and (strict_mode.is_enabled or attempt.loop.is_guarded):
         attempt.fault = attempt.loop.refusal = OutsideStep(text)
         raise OutsideStep(text)
+    # As with any stop, a line that the journal is already past isn't refused.
+    if attempt is not None and not attempt.is_over and attempt.journal.peek() is None:
+        attempt.fault = SideEffect(text)
+        raise OutsideStep(text)
     if is_at_most_once:
         raise OutsideStep(text)
-    _warn_once(text)
-
-
-@lru_cache(maxsize=_WARNINGS_MAX)
-def _warn_once(text: str) -> None:
-    log_warning("step-in-thread", "%s", text)

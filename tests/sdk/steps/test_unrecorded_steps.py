@@ -1,9 +1,9 @@
-"""A step that a handler calls in another thread isn't recorded, which is reported."""
+"""A step that a handler calls in another thread isn't recorded, so it doesn't run."""
 
 import asyncio
-import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import copy_context
 
 import pytest
@@ -11,7 +11,6 @@ from tests.sdk.handler_runs import make, run
 
 from perdure import step, sync
 from perdure.sdk.detectors import guard
-from perdure.sdk.steps import unrecorded_steps
 
 REPORT = r"test_unrecorded_steps\.py:\d+ in .* runs step bill in another thread"
 bills = []
@@ -27,8 +26,13 @@ async def bill_async() -> None:
     bill()
 
 
+def suppressed(job):
+    with suppress(RuntimeError):
+        job()
+
+
 def in_thread():
-    thread = threading.Thread(target=bill)
+    thread = threading.Thread(target=suppressed, args=[bill])
     thread.start()
     thread.join()
 
@@ -43,20 +47,18 @@ JOBS = {
 @pytest.fixture
 def pool():
     bills.clear()
-    unrecorded_steps._warn_once.cache_clear()
     with ThreadPoolExecutor(1) as pool:
         yield pool
 
 
 @pytest.mark.parametrize("job", [*JOBS.values(), in_thread], ids=[*JOBS, "nested thread"])
-def test_production_warns_once(pool, caplog, job):
+def test_production_pauses_even_if_the_error_is_ignored(pool, job):
     def handler() -> None:
-        for _ in range(2):
-            pool.submit(job).result()
+        pool.submit(job).exception()
 
-    run(make(handler), cut=0, close=0)
-    [message] = caplog.messages
-    assert re.search(REPORT, message) and len(bills) == 2
+    with pytest.raises(AssertionError, match=f"{REPORT}.*PY0003"):
+        run(make(handler), cut=0, close=0)
+    assert not bills
 
 
 @pytest.mark.parametrize("job", JOBS.values(), ids=JOBS)
