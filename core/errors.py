@@ -862,6 +862,11 @@ class OldKey(AttemptError):
     title = "a step's idempotency key may have been forgotten"
 
 
+class MissingAwait(AttemptError):
+    code = "PY0010"
+    title = "an await is missing"
+
+
 class SelfCall(AttemptError):
     code = "CALL0001"
     title = "possible deadlock: a handler is calling its own object"

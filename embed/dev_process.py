@@ -42,7 +42,7 @@ _NEEDED = (
 _FAILURE_LOG_LINES = "50"
 _COMPARE_S = 5.0
 # Resuming after any other fault would repeat a step, or continue without its change.
-_RESUMED_PAGES = ("PY0001", "PY0002", "PY0003", "PY0004", "PY0007", "PY0008")
+_RESUMED_PAGES = ("PY0001", "PY0002", "PY0003", "PY0004", "PY0007", "PY0008", "PY0010")
 # The engine's messages refer to settings. Suggest these shorter flags instead.
 _OPTIONS: dict[type[PerdureError], str] = {
     AddressInUse: "--ingress-address ADDRESS, --admin-address ADDRESS",

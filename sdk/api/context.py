@@ -14,7 +14,7 @@ import msgspec
 from perdure.core.ids import IdError, parse_awakeable_id
 from perdure.sdk import strict_mode
 from perdure.sdk.api.calls import Call, Sent
-from perdure.sdk.detectors.awaited import watch_condition, watch_value
+from perdure.sdk.detectors.awaited import watch_value
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.notifications import Notification
@@ -28,7 +28,7 @@ from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.runtime.unawaited import guard_future, guard_value
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
-from perdure.sdk.source_location import find_user_code, is_users
+from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -95,11 +95,6 @@ class Awakeable(DurableFuture[T], Generic[T]):
     """
 
     id: str
-
-    def __bool__(self) -> bool:
-        if strict_mode.is_enabled and is_users(sys._getframe(1).f_code.co_filename):
-            watch_condition(self, "an awakeable")
-        return True
 
     def __str__(self) -> str:
         return "<awakeable: use its .id to hand it out, or await it for its value>"

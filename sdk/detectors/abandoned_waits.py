@@ -2,7 +2,7 @@
 
 ``asyncio.wait`` and ``as_completed`` don't cancel the futures that lose a race. Such a future is
 still first in line, so it takes the signal that a later ``signal()`` call is waiting for. Nothing
-here affects delivery.
+here affects delivery within a run, but the next run inherits the signals that such futures took.
 """
 
 import asyncio
@@ -39,6 +39,18 @@ class SignalWaits:
         """The signals that have gone to a future that the handler has never looked at."""
         return [name for name, waits in self._unread.items() if any(each.is_lost for each in waits)]
 
+    def count_read(self) -> dict[str, int]:
+        """Returns how many signals of each name the next run shouldn't inherit.
+
+        The server drops the oldest ones, so only a name's last signals can be handed back.
+        """
+        counts = {**self._attempt.signals.consumed}
+        for name, waits in self._unread.items():
+            for each in reversed(waits):
+                if each.is_lost and each.number == counts[name]:
+                    counts[name] -= 1
+        return {name: count for name, count in counts.items() if count}
+
     def note_wait(self, name: str) -> None:
         if len(self._attempt.signals.waiting[name]) > 1 or name in self._unread:
             self.contested.add(name)
@@ -47,7 +59,8 @@ class SignalWaits:
     def note_signal(self, name: str) -> None:
         if idle := _find_idle_wait(self._attempt.signals.waiting[name][0]):
             idle.track_reading()
-            self._unread.setdefault(name, deque()).append(idle)
+            number = self._attempt.signals.consumed.get(name, 0) + 1
+            self._unread.setdefault(name, deque()).append(idle._replace(number=number))
 
     @isolating_check()
     def report_abandoned(self, main: "asyncio.Task[Any]") -> None:
@@ -77,6 +90,7 @@ class _IdleWait(NamedTuple):
 
     holder: "asyncio.Future[Any]"  # the signal's future, or a task or ``gather`` around it
     location: str
+    number: int = 0  # once it has a signal, that signal's position among those of its name
 
     @property
     def has_lost_race(self) -> bool:

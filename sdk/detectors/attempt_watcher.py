@@ -4,6 +4,7 @@ These methods run in every attempt, so each first tests whether a detector has a
 """
 
 import asyncio
+from types import FrameType
 
 import msgspec
 
@@ -35,6 +36,14 @@ class AttemptWatcher(msgspec.Struct):
     def on_signal(self, name: str) -> None:
         if self.waits is not None:
             self.waits.note_signal(name)
+
+    def count_read_signals(self) -> dict[str, int]:
+        return self.attempt.signals.consumed if self.waits is None else self.waits.count_read()
+
+    def on_value_use(self, pending: object, frame: FrameType) -> None:
+        from perdure.sdk.detectors.pending_values import check_use  # rarely needed
+
+        check_use(self.attempt, pending, frame)
 
     def on_unawaited(self) -> None:
         warn_of_unawaited(self.attempt.loop)

@@ -49,9 +49,12 @@ def make_output(
         if isinstance(result, Failure):
             result = sagas.reports.annotate(result)
     output = commands.output(result)
+    signals = attempt.signals.consumed
+    if signals and attempt.watcher is not None:
+        signals = attempt.watcher.count_read_signals()
     ending = attempt.run.encode_ending(
         attempt.journal.last_signal,
-        attempt.signals.consumed,
+        signals,
         attempt.cancellation.consumed,
         # Without an installation, the deployment may also have workers that ignore digests.
         attempt.signals_digest if attempt.start.installation else None,

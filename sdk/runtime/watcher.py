@@ -1,6 +1,7 @@
 """The points at which an attempt can be watched without affecting its journal."""
 
 import asyncio
+from types import FrameType
 from typing import Protocol
 
 
@@ -22,6 +23,12 @@ class Watcher(Protocol):
 
     def on_signal(self, name: str) -> None:
         """Called just before a signal resolves the first future in its queue."""
+
+    def count_read_signals(self) -> dict[str, int]:
+        """Returns the inbox's ``consumed``, less the last signals if nothing has looked at them."""
+
+    def on_value_use(self, pending: object, frame: FrameType) -> None:
+        """Called when ``frame`` tests or formats a future or promise. It may stop the handler."""
 
     def on_unawaited(self) -> None:
         """Called before the output is recorded, if the handler leaves ``unawaited`` futures."""

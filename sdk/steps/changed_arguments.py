@@ -4,20 +4,16 @@ A change matters only if the handler still holds the original. Nothing here affe
 step's result is recorded either way.
 """
 
-import dis
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from itertools import islice
 from operator import attrgetter, itemgetter, length_hint
-from types import FrameType
 from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from perdure.sdk.runtime.call_origins import is_program_frame
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
-from perdure.sdk.runtime.pacing import handler_threads
 from perdure.sdk.serialization.closures import find_variables
 from perdure.sdk.serialization.copies import ATOMS, Items, is_copied
 from perdure.sdk.serialization.custom_types import find_custom_type
@@ -25,7 +21,6 @@ from perdure.sdk.serialization.records import field_names
 from perdure.sdk.serialization.round_trip import find_differences, pair_parts
 
 _CHANGED_PARTS_MAX = 16  # each may take a search of the handler's objects
-_JUMPS = frozenset(each for each in dis.hasjrel if dis.opname[each] != "JUMP_BACKWARD_NO_INTERRUPT")
 _MODIFIED = (
     "modified {}, which the handler won't see. Steps receive copies of their arguments, because "
     "they are skipped on replay. Return the new value instead"
@@ -48,10 +43,9 @@ class Change(NamedTuple):
 
     def matters_to(self, attempt: HandlerAttempt) -> bool:
         """Returns whether a waiting handler can still reach one of the originals."""
-        from perdure.sdk.detectors.object_graph import is_reachable  # rarely needed
+        from perdure.sdk.detectors.held_values import holds_any  # rarely needed
 
-        held = [value for frame in _find_frames(attempt) for value in _find_live_values(frame)]
-        return not self.originals or any(is_reachable(each, [held]) for each in self.originals)
+        return not self.originals or holds_any(attempt, self.originals)
 
 
 class Copies:
@@ -195,37 +189,3 @@ def _contains(result: Any, value: Any) -> bool:
     kind: Any = type(result)
     names = field_names(kind) or ()
     return any(_contains(getattr(result, name, None), value) for name in names)
-
-
-def _find_frames(attempt: HandlerAttempt) -> Iterable[FrameType]:
-    """Returns the program's frames in a waiting handler's tasks and threads."""
-    frames = []
-    for task in attempt.loop.tasks.values():
-        waiting: Any = task.get_coro()
-        while frame := getattr(waiting, "cr_frame", None):
-            frames.append(frame)
-            waiting = waiting.cr_await
-    for thread in [*handler_threads]:
-        frame = thread.find_waiting_frame(attempt)  # type: ignore[attr-defined]
-        while frame is not None:
-            frames.append(frame)
-            frame = frame.f_back
-    return filter(is_program_frame, frames)
-
-
-def _find_live_values(frame: FrameType) -> list[Any]:
-    """Returns the values of the variables that a waiting frame may still read."""
-    code, start = frame.f_code, frame.f_lasti
-    instructions = [*dis.get_instructions(code)]
-    for each in reversed(instructions):  # a loop makes earlier code come next too
-        if each.opcode in _JUMPS and each.offset >= start:
-            start = min(start, each.argval)
-    names = {*code.co_cellvars, *code.co_freevars}
-    for each in instructions:
-        if each.offset >= start and "LOAD_FAST" in each.opname:
-            names.update(each.argval if isinstance(each.argval, tuple) else [each.argval])
-    # An object's state is stored even if the handler never reads it again.
-    values = frame.f_locals.items()
-    return [
-        value for name, value in values if name in names or hasattr(type(value), "state_fields")
-    ]

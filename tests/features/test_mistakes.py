@@ -22,7 +22,6 @@ from perdure import (
     awakeable,
     handler,
     promise,
-    resolve,
     signal,
     step,
 )
@@ -183,7 +182,7 @@ class Order(Workflow):
     async def run(self) -> str:
         self.approved.peek()
         signal("paid", int)
-        return "yes" if self.approved else "no"  # type: ignore[truthy-bool]
+        return "yes"
 
 
 @bank.handler
@@ -214,7 +213,6 @@ def test_what_others_send_gives_a_warning_without_await(durable: Durable) -> Non
     said = "\n".join(sorted(str(each.message) for each in found))
     assert "requests promise approved without `await`" in said
     assert "requests signal paid without `await`" in said
-    assert "tests promise approved without `await`" in said
 
 
 def test_task_that_runs_when_the_handler_ends_gives_a_warning(durable: Durable) -> None:
@@ -274,21 +272,6 @@ def test_call_of_a_missing_handler_is_logged_once(
     assert "the handler VaultOfOthers/open_door was not found" in str(found)
 
 
-@bank.handler
-async def approve(is_awaited: bool) -> bool:
-    approval = awakeable(bool)
-    resolve(approval.id, False)
-    if approval and is_awaited:
-        return await approval
-    return True
-
-
-def test_awakeable_as_a_condition_gives_a_warning_unless_it_is_awaited(durable: Durable) -> None:
-    assert durable.run(approve, True).result is False
-    with pytest.warns(RuntimeWarning, match="in approve tests an awakeable without `await`"):
-        assert durable.run(approve, False).result is True
-
-
 class Spot(Object, elsewhere=True):
     def __init__(self, key: str) -> None:
         super().__init__(key)
@@ -344,7 +327,7 @@ def test_advancing_without_a_unit_gets_advice(durable: Durable, duration) -> Non
 
 def test_using_the_fixtures_class_gets_advice() -> None:
     with pytest.raises(TypeError, match="use the fixture instead of the class"):
-        Durable.run(approve, True)
+        Durable.run(forget_group, "4242")
 
 
 def test_method_without_self_gives_a_warning(caplog) -> None:

@@ -8,6 +8,7 @@ import os
 import pickle
 import random
 import secrets
+import shutil
 import socket
 import sqlite3
 import subprocess
@@ -20,6 +21,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from time import time as imported_time
 
 import cloudpickle
@@ -312,6 +314,54 @@ def test_side_effect_stops_the_handler_first(durable, tmp_path, listener, name):
     assert not path.exists() and done == []
 
 
+REMOVALS = {
+    "remove": lambda path: os.remove(path),
+    "unlink": lambda path: path.unlink(),
+    "replace": lambda path: path.replace(path.with_name("done")),
+    "move": lambda path: shutil.move(path, path.with_name("done")),
+    "rmtree": lambda path: shutil.rmtree(path.parent),
+}
+
+
+@pytest.mark.parametrize("name", REMOVALS)
+def test_file_is_removed_only_in_a_step(durable, tmp_path, name):
+    (path := tmp_path / "file").touch()
+
+    async def before():
+        REMOVALS[name](path)
+
+    async def after():
+        await step(lambda: bool(REMOVALS[name](path)))()
+
+    program = Program(durable, before)
+    assert_stops(program.run, r"test_stops.py:\d+ in .* into a function with @step")
+    assert path.exists()
+    program.resume(after)
+    assert not path.exists()
+
+
+def test_replay_does_not_remove_what_a_step_has_created(durable, tmp_path):
+    folder = tmp_path / "work"
+
+    async def body():
+        shutil.rmtree(folder, ignore_errors=True)
+        await step(folder.mkdir)()
+        await asyncio.sleep(3_600)
+
+    with guard.paused():
+        assert_stops(Program(durable, body, replay="each").run, "has been created since.*PY0003")
+    assert folder.exists()
+
+
+def test_temporary_directory_may_clean_up_in_production(durable, tmp_path):
+    async def body():
+        with TemporaryDirectory(dir=tmp_path):
+            await do("work")
+
+    with guard.paused():
+        assert Program(durable, body).run.result is None
+
+
 def test_log_handler_may_open_files_and_connections(durable, tmp_path, listener):
     class Shipper(logging.Handler):
         def emit(self, record):
@@ -344,6 +394,107 @@ def test_request_on_an_open_connection_is_not_repeated(durable, listener, ending
         assert_stops(program.run, "uses an open connection.*PY0003")
     with closing(listener.accept()[0]) as peer:
         assert peer.recv(100) == b"charge"
+
+
+# --- Missing awaits -------------------------------------------------------------------------------
+
+
+@step
+async def is_fraud() -> bool:
+    return False
+
+
+async def refund_if_step():
+    if is_fraud():
+        await do("refund")
+
+
+async def refund_unless_signal():
+    is_approved = perdure.signal("approved", bool)
+    if not is_approved:
+        return
+    await do("refund")
+
+
+async def refund_if_awakeable():
+    approval = perdure.awakeable(bool)
+    await step(str)(approval.id)
+    if approval:
+        await do("refund")
+
+
+async def mail_a_future():
+    verdict = is_fraud()
+    await do(f"The verdict is {verdict}")
+
+
+@pytest.mark.parametrize(
+    "body", [refund_if_step, refund_unless_signal, refund_if_awakeable, mail_a_future]
+)
+def test_pending_result_as_a_value_stops_the_handler(durable, body):
+    assert_stops(Program(durable, body).run, rf"in {body.__name__} .* Add `await`.*PY0010")
+    assert done == []
+
+
+def test_handler_continues_once_the_await_is_added(durable):
+    async def fixed():
+        return await is_fraud()
+
+    program = Program(durable, refund_if_step)
+    assert_stops(program.run, "PY0010")
+    assert program.resume(fixed) is False
+
+
+def test_promise_as_a_condition_stops_the_handler(durable):
+    class Review(Workflow, elsewhere=True):
+        approved = perdure.promise(bool)
+
+        @handler
+        async def run(self) -> None:
+            if self.approved:
+                await do("ship")
+
+    durable.serve(Review)
+    assert_stops(durable.start(Review("a").run), "PY0010")
+
+
+def test_future_that_is_awaited_later_may_be_tested(durable):
+    def describe(future):
+        return f"{future}" if future else "none"
+
+    async def body():
+        if pending := is_fraud():
+            describe(pending)
+            await pending
+        assert pending
+        optional = is_fraud()
+        await (optional or is_fraud())
+        cache = {"a": is_fraud()}
+        if cache.get("a"):
+            await cache["a"]
+        await asyncio.gather(*[each for each in (is_fraud(), None) if each])
+        await asyncio.gather(*filter(None, (is_fraud(), None)))
+        halt = perdure.signal("halt", bool)
+        await asyncio.wait([halt], timeout=1)
+        return "optional" if halt else "absent"
+
+    assert Program(durable, body).run.result == "optional"
+
+
+def test_send_through_super_stops_the_handler(durable):
+    class Account(Object, elsewhere=True):
+        @handler
+        async def pay(self) -> None: ...
+
+    class Premium(Account, elsewhere=True):
+        @handler
+        async def pay(self) -> None:
+            await do("bonus")
+            super().pay.send()
+
+    durable.serve(Premium)
+    assert_stops(durable.start(Premium("a").pay), "always runs the override")
+    assert done == ["bonus"]
 
 
 # --- Changes --------------------------------------------------------------------------------------
