@@ -143,3 +143,53 @@ def test_other_nodes_can_follow_the_calls(durable):
         ids += steps.get("calls", ())
         started.append("has_started_step" in steps)
     assert started == [False] * 4 + [True]
+
+
+@blog.handler
+async def post_among_others(is_called: bool) -> None:
+    await asyncio.gather(relay(1) if is_called else post(), proofread())
+    await proofread()
+
+
+@step
+async def proofread() -> None:
+    pass
+
+
+def preview_rerun(durable, id, query):
+    preview = admin(durable, "GET", f"/invocations/{id}/restart-as-new/preview?{query}")
+    return [each["code"] for each in preview["warnings"]]
+
+
+@pytest.mark.parametrize(
+    ("way", "query", "is_repeated"),
+    [
+        ("step", "from_step=post", True),
+        ("step", "from=0", True),
+        ("calls", "from_step=relay", True),
+        ("calls", "from_entry=0&force=true", True),
+        ("workflow", "from_entry=0", False),
+        ("nothing", "from_entry=0", False),
+    ],
+)
+def test_single_rerun_warns_if_it_repeats_the_step(durable, way, query, is_repeated):
+    warnings = preview_rerun(durable, fail(durable, way), query)
+    assert warnings == ["repeats_at_most_once"] * is_repeated
+
+
+def test_rerun_does_not_warn_of_a_step_that_had_no_effect(durable):
+    errors[:] = [ConnectionRefusedError] * 2
+    assert not preview_rerun(durable, fail(durable, "outage"), "from_entry=0")
+
+
+@pytest.mark.parametrize("is_called", [False, True])
+@pytest.mark.parametrize("step_name", ["proofread%231", "proofread%232"])
+def test_rerun_warns_only_if_the_step_runs_again(durable, is_called, step_name):
+    posts.clear()
+    durable.serve(blog)
+    id = durable.client.send(post_among_others, is_called).id
+    durable.advance(seconds=5)
+    warnings = preview_rerun(durable, id, f"from_step={step_name}")
+    admin(durable, "PATCH", f"/invocations/{id}/restart-as-new?from_step={step_name}")
+    durable.advance(seconds=5)
+    assert len(posts) == 1 + len(warnings)

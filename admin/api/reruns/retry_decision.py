@@ -70,14 +70,14 @@ SKIP_REASONS: dict[SkipCode, str] = {
     "cancelled": "it was cancelled before it failed",
     "cleaned_up": "it was cancelled, and has now finished its compensations",
     "at_most_once": "it, or a call that it would repeat, has started an at-most-once step: check "
-    f"the outcome, then {_RERUN}",
+    f"the outcome, and choose a later step if it has taken effect. Then {_RERUN}",
     "unverified": "it, or a call that it would repeat, can't be checked for skipped compensations "
     "or at-most-once steps, because it was killed, gave up, is unfinished or has lost its journal",
     "saga_succeeded": f"{_SAGA_SUCCEEDED}. To keep the work, {_RERUN}",
     "compensating": "it has to wait for compensations that are still running: retry it later",
-    "compensation_failed": "a compensation was skipped, failed again, or can't be repeated safely: "
-    "undo the remaining work, purge any compensated workflow or call with an idempotency key, then "
-    "rerun it with --force",
+    "compensation_failed": "a compensation was skipped, failed again, or can't be repeated safely. "
+    "If it failed again, fix the cause and repeat the retry. Otherwise, undo the remaining work, "
+    "purge any compensated workflow or call with an idempotency key, then rerun it with --force",
     "overtaken": "a compensation failed, but its caller may have started over since. Repeating the "
     "compensation could undo the new work, so rerun it only if it is still needed",
     "caller_skipped": "its caller can't be retried, so its work would never be used or compensated",
