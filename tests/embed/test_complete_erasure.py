@@ -189,6 +189,11 @@ def admin(durable: Durable, method: str, path: str, body: object) -> None:
     durable.advance(seconds=5)
 
 
+def findings(report: Any) -> list[str]:
+    """Returns the warnings about data that the erasure has found."""
+    return [each for each in report.warnings if "or state matches" not in each]
+
+
 def tables_with_marker(durable: Durable) -> set[str]:
     durable.advance(seconds=10)  # for the outboxes and a flush
     names = set[str]()
@@ -313,7 +318,7 @@ def test_pool_of_a_tenant_is_erased(durable: Durable, is_expired: bool) -> None:
         start(durable, limited, MARKER, **LABEL)  # waits for the rate limit
     start(durable, limited, "other")
     assert "POOLS" in tables_with_marker(durable)
-    assert not durable.client.erase(labels=LABEL).warnings
+    assert not findings(durable.client.erase(labels=LABEL))
     assert not tables_with_marker(durable)
     assert start(durable, limited, "other").describe().status != "completed"
 
@@ -326,7 +331,7 @@ def test_rate_limit_of_a_scope_is_erased_and_its_rule_reported(durable: Durable)
     assert not tables_with_marker(durable)
     durable.set_limit(f"shop/{MARKER}", concurrency=1)
     durable.advance(seconds=5)
-    assert [MARKER in each for each in durable.client.erase(labels=LABEL).warnings] == [True]
+    assert [MARKER in each for each in findings(durable.client.erase(labels=LABEL))] == [True]
 
 
 def test_misspelt_service_is_reported(durable: Durable) -> None:
@@ -334,6 +339,16 @@ def test_misspelt_service_is_reported(durable: Durable) -> None:
     report = durable.client.erase(objects=[Customer(MARKER), f"custmer/{MARKER}"])
     unknown = [each for each in report.warnings if "no service" in each]
     assert unknown == ["there is no service 'custmer': check its spelling"]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_selection_that_matches_nothing_is_reported(durable: Durable, dry_run: bool) -> None:
+    start(durable, Customer("state-only").finished, "batched").purge()
+    start(durable, Customer("call-only").expired, "batched", **LABEL)
+    objects = [Customer("state-only"), Customer("call-only"), Customer("Typo")]
+    report = durable.client.erase(labels={"custmer": "c1"}, objects=objects, dry_run=dry_run)
+    (warning,) = {*report.warnings} - {*findings(report)}
+    assert "matches 'custmer=c1', 'ErasedCustomer/Typo':" in warning and not report.failures
 
 
 def test_promise_for_a_workflow_that_has_not_started_is_erased(durable: Durable) -> None:
@@ -369,5 +384,5 @@ def test_schedule_is_reported(durable: Durable) -> None:
     schedule = {"call": "ErasedMail/plain", "input": MARKER, "every": ["30d"]}
     admin(durable, "PUT", "/perdure/schedules/monthly", schedule)
     report = durable.client.erase(labels=LABEL, dry_run=True)
-    assert ["schedule monthly" in warning for warning in report.warnings] == [True]
+    assert ["schedule monthly" in warning for warning in findings(report)] == [True]
     assert report.not_searched

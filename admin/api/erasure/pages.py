@@ -85,6 +85,8 @@ class ErasedPage(msgspec.Struct, kw_only=True):
     in `callers`, `callees`, `object_calls`, `shared`, `objects`, `workflows` and `pools`.
 
     A step that searches a table reports its findings in `links` and `warnings`.
+
+    `is_stateless` is true if the step's `object` had neither state nor promises.
     """
 
     count: Count = 0
@@ -100,6 +102,7 @@ class ErasedPage(msgspec.Struct, kw_only=True):
     pools: set[str] = set()
     links: list[ErasureLink] = []
     warnings: set[str] = set()
+    is_stateless: bool = False
 
 
 def merge_page(total: ErasedPage, page: ErasedPage) -> None:

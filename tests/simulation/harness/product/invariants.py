@@ -1085,7 +1085,8 @@ def erasure_leaves_nothing(history: History) -> Verdicts:
             site.call.target == "batch" or (by_key and _hides_descendants(history, site))
             for site in sites
         )
-        if not (is_out_of_reach or report.warnings or report.failures or report.kept_callers):
+        warnings = [each for each in report.warnings if "or state matches" not in each]
+        if not (is_out_of_reach or warnings or report.failures or report.kept_callers):
             excused = {"STATE", "PROMISES"} if report.kept_objects else set()
             if any(_state_may_be_untraceable(history, site, by_key) for site in sites):
                 excused.add("STATE")
