@@ -1,11 +1,12 @@
-"""Warns of the new versions that fail clearly more often than the last good ones."""
+"""Warns of deploys that have gone wrong: new versions that fail, or that some nodes lack."""
 
 import shlex
 from collections.abc import Iterable, Iterator
 
 from perdure.admin.problems.problem_text import compose, link, linked_problem, list_spans
-from perdure.admin.problems.problem_types import Problem, ProblemAction, Severity, Spans
+from perdure.admin.problems.problem_types import Problem, ProblemAction, Severity, Spans, list_names
 from perdure.admin.rollouts.findings import FailingHandler, Rollout
+from perdure.admin.rollouts.mixed_programs import MixedProgram
 
 # After this many successes, something other than the deploy is a likely cause too.
 _WELL = 20
@@ -40,6 +41,18 @@ def failing_version_problems(rollouts: Iterable[Rollout]) -> Iterator[Problem]:
         what = compose("the new {} is failing: {}", subject, handlers)
         action = ProblemAction("roll_back", "deployment", rollout.deployment)
         yield linked_problem(Severity.WARNING, what, advice, actions=[action])
+
+
+def mixed_program_problems(programs: Iterable[MixedProgram]) -> Iterator[Problem]:
+    """Yields a warning for each program whose versions differ between the nodes."""
+    for each in programs:
+        where = "; ".join(f"{name} on {list_names(nodes)}" for name, nodes in each.nodes.items())
+        what = "nodes serve different versions of {}, so new calls may run old code: {}"
+        advice = (
+            "this is expected during a deploy. Otherwise, install the same code on each machine, "
+            "and run `perdure reload` there"
+        )
+        yield linked_problem(Severity.WARNING, compose(what, each.program, where), compose(advice))
 
 
 def _describe(failing: FailingHandler) -> Spans:

@@ -8,6 +8,7 @@ import msgspec
 
 from perdure.admin.rollouts.findings import Rollouts
 from perdure.admin.rollouts.ledger import Ledger
+from perdure.admin.rollouts.mixed_programs import MixedProgram, find_mixed_programs
 from perdure.admin.rollouts.rates import Tally
 from perdure.admin.rollouts.reports import CallReader, NodeCalls
 from perdure.admin.rollouts.versions import group_versions
@@ -36,6 +37,7 @@ class Judge:
     def resign(self) -> None:
         """Forgets everything, because another node is the judge."""
         self.verdicts = Rollouts([], is_complete=False)
+        self.mixed: tuple[MixedProgram, ...] = ()
         self._reader: CallReader | None = None
         self._ledger = Ledger()
         self._version: int | None = None
@@ -57,7 +59,7 @@ class Judge:
     def update(
         self, registry: Registry, reports: Sequence[NodeCalls], now_ms: int, *, is_complete: bool
     ) -> None:
-        """Adds the nodes' new calls, and refreshes ``verdicts``."""
+        """Adds the nodes' new calls, and refreshes ``verdicts`` and ``mixed``."""
         assert self._reader is not None, "the ledger has been loaded"
         versions, ledger = group_versions(registry), self._ledger
         keys = {each.id: key for key, version in versions.items() for each in version.deployments}
@@ -67,6 +69,7 @@ class Judge:
         for each in self._reader.read(reports):
             if each.deployment in keys:
                 calls[keys[each.deployment]][each.handler] += each.total
+        self.mixed = find_mixed_programs(versions.values(), reports)
         ledger.follow(versions, routed, now_ms)
         # The version in use goes last, because the others' calls are its baseline.
         for key in sorted(calls, key=lambda key: (key in routed, versions[key].is_preferred)):

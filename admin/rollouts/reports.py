@@ -20,7 +20,8 @@ class NodeCalls(msgspec.Struct, frozen=True, kw_only=True):
     """What one node knows of the deployments.
 
     `routed` lists those that receive its new calls, and `serving` also includes the others that
-    have workers there and aren't withdrawn.
+    have workers there and aren't withdrawn. `own` lists the routed ones whose workers the node has
+    started itself.
     """
 
     node: int
@@ -28,6 +29,8 @@ class NodeCalls(msgspec.Struct, frozen=True, kw_only=True):
     routed: list[str]
     serving: list[str]
     handlers: list[HandlerCalls]
+    name: str = ""
+    own: list[str] = []
 
 
 class CallReader:

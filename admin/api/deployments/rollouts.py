@@ -86,6 +86,7 @@ async def judge_forever(context: Context) -> None:
         if context.forwarder.is_local(_JUDGE):
             registry, verdicts = context.registry.registry, context.judge.verdicts
             is_calm = registry is judged_registry and not _has_comparison(verdicts)
+            is_calm &= not context.judge.mixed
             skipped = skipped + 1 if is_calm and skipped < _SKIPPED_ROUNDS_MAX else 0
             if not skipped:
                 judged_registry = registry
@@ -146,8 +147,11 @@ def _report(context: Context) -> NodeCalls:
         for id in chosen
         if id is not None and (id in staffed or not is_program(registry.deployments[id]))
     }
+    own = {e.deployment for e in context.processes() if e.is_supervised and not e.is_draining}
     return NodeCalls(
         node=context.runtime.identity.node_id,
+        name=context.config.node_name,
+        own=sorted(own & routed),
         started_at_ms=context.activity.history.since_ms,
         routed=sorted(routed),
         serving=sorted(routed | (staffed - withdrawn)),

@@ -60,34 +60,6 @@ def check_cluster(document: Document) -> Iterator[Finding]:
         yield ok("versions", f"all nodes run {versions.pop()}", where)
 
 
-def check_program_versions(client: AdminClient) -> Iterator[Finding]:
-    """Warns if the nodes' own workers run different versions of a program.
-
-    Each node prefers its own workers, so the code that a call runs then depends on its partition.
-    Remote workers may differ, because every node chooses the newest of them.
-    """
-    try:
-        workers = _rows(client.get("/perdure/workers"), "workers")
-    except AdminApiError:  # the key may lack the permission
-        return
-    programs: dict[str, dict[str, set[str]]] = {}
-    for row in workers:
-        if row.get("node") and not row.get("is_draining"):
-            version = str(row["version"]).partition("+")[0]  # without the services of --only
-            versions = programs.setdefault(str(row["program"]), {})
-            versions.setdefault(version, set()).add(str(row["node"]))
-    for program, versions in sorted(programs.items()):
-        where = "; ".join(
-            f"{version} on {', '.join(sorted(nodes))}" for version, nodes in versions.items()
-        )
-        if len(set(map(frozenset, versions.values()))) > 1:
-            what = f"nodes serve different versions of {program}, so new calls may run old code"
-            advice = "install the same code on each machine, and run `perdure reload` there"
-            yield Finding(Level.WARNING, "programs", what, where, advice)
-        else:
-            yield ok("programs", f"the nodes serve the same version of {program}", where)
-
-
 def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
     """Reports the node's free disk space, and warns if only the disk reserve is left."""
     disk = client.get("/perdure/disk")

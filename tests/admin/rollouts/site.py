@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from perdure.admin.rollouts.findings import Rollout
 from perdure.admin.rollouts.judge import Judge
+from perdure.admin.rollouts.mixed_programs import MixedProgram
 from perdure.admin.rollouts.rates import Tally
 from perdure.admin.rollouts.reports import HandlerCalls, NodeCalls
 from perdure.cluster.metadata.register_store import Versioned
@@ -42,6 +43,7 @@ class Site:
         self.now_ms = self._started_at_ms = 10**12
         self.metadata = Register()
         self.running: dict[int, str] = {}
+        self.supervisors = {*NODES}
         self._program, self._registry = program, Registry()
         self._judge = Judge(self.metadata)
         self._totals = defaultdict(Tally)
@@ -57,6 +59,10 @@ class Site:
     @property
     def failing(self) -> list[str]:
         return [each.handler for rollout in self.rollouts for each in rollout.failing]
+
+    @property
+    def mixed(self) -> tuple[MixedProgram, ...]:
+        return self._judge.mixed
 
     def deploy(self, version: str, nodes: Iterable[int] = NODES) -> None:
         services = {"Shop": Service("Shop", ServiceType.SERVICE, {})}
@@ -94,6 +100,8 @@ class Site:
     def _report(self, node: int) -> NodeCalls:
         return NodeCalls(
             node=node,
+            name=f"node-{node}",
+            own=[self.running[node]] if node in self.supervisors else [],
             started_at_ms=self._started_at_ms,
             routed=[self.running[node]],
             serving=[self.running[node]],

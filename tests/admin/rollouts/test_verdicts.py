@@ -6,6 +6,7 @@ import pytest
 from tests.admin.rollouts.site import BUY, MINUTE_MS, Site
 
 from perdure.admin.problems.failing_versions import failing_version_problems
+from perdure.admin.problems.handler_problems import HandlerFindings, handler_problems
 from perdure.admin.rollouts.ledger import Ledger, VersionRecord
 from perdure.admin.rollouts.rates import HandlerRecord, Tally
 from perdure.admin.rollouts.versions import Version
@@ -152,6 +153,20 @@ def test_failing_version_is_reported_for_as_long_as_any_node_runs_it(site):
     assert problem.advice == "once the version that replaces it has workers, stop this one's"
     site.deploy("v3")
     assert [each.version for each in site.rollouts] == ["v3"]
+
+
+def test_node_that_a_deploy_has_missed_is_reported_until_it_is_updated(site):
+    site.deploy("v2", nodes=[2, 3])
+    (problem,) = handler_problems(HandlerFindings(mixed_programs=site.mixed), "node-1")
+    assert problem.what.endswith("v1 on node-1; v2 on node-2, node-3")
+    site.deploy("v2")
+    assert not site.mixed
+
+
+def test_nodes_without_their_own_workers_are_not_compared(site):
+    site.supervisors.remove(1)
+    site.deploy("v2", nodes=[2, 3])
+    assert not site.mixed
 
 
 def test_old_image_clears_the_finding_without_a_rollback(site):
