@@ -53,7 +53,9 @@ export const ACTIONS = {
   },
   cancel: {
     ...{ verb: "cancel", title: "Cancel", done: "Cancelled", isDanger: true, button: "Cancel invocation" },
-    question: "The handler receives an error at the step it is waiting for, and can clean up. Invocations that it called are also cancelled.",
+    question:
+      "The handler receives an error at the step it is waiting for, and can clean up. Invocations that it called are also cancelled. " +
+      "Completed steps are undone only if the handler compensates for them.",
   },
   kill: {
     ...{ verb: "kill", title: "Kill", done: "Killed", isDanger: true, button: "Kill invocation" },
