@@ -8,10 +8,11 @@ import sys
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from importlib import import_module
 from pathlib import Path, PurePath, PurePosixPath, PureWindowsPath
 from typing import Any
 from uuid import UUID
@@ -20,6 +21,7 @@ import msgspec
 
 DATETIME = "T"
 """The tag of a datetime. The name of its time zone may follow."""
+_LOCAL_ZONE = "local"  # dateutil's ``tzlocal``, which boto3 gives to timestamps
 _ENUM = "e"  # followed by ``module:qualname``
 _CONVERSION_ERRORS = (ValueError, TypeError, ArithmeticError)
 
@@ -95,23 +97,21 @@ def name_zone(moment: datetime) -> str | None:
         if zone.utcoffset(None) is not None or hasattr(zone, "localize"):
             return ""
     path = str(getattr(zone, "_filename", ""))  # dateutil's zones know only their file
-    return path.rpartition("zoneinfo/")[2] if path and "localtime" not in path else None
+    if type(zone).__name__ == "tzlocal" or "localtime" in path:
+        return _LOCAL_ZONE
+    return path.rpartition("zoneinfo/")[2] or None
 
 
 def add_zone(moment: datetime, name: str, *, must_agree: bool) -> datetime:
     """Returns a datetime in the named zone, which keeps its local time and offset if they agree.
 
-    Otherwise the zone's rules have changed, and the result keeps the instant.
+    Otherwise the zone's rules have changed, and the result keeps the instant. Another machine's
+    local time keeps its offset too.
 
     Raises:
         ValueError: The zone is unknown, or it has another offset although it ``must_agree``.
     """
-    from zoneinfo import ZoneInfo  # slow to import
-
-    try:
-        zone = ZoneInfo(name)
-    except (LookupError, OSError) as error:
-        raise ValueError(f"the time zone {name} is unknown here, so install tzdata") from error
+    zone = _find_zone(name)
     if moment.tzinfo is None:
         return moment
     # Unlike ``astimezone``, this preserves a time that daylight saving time skips.
@@ -120,7 +120,18 @@ def add_zone(moment: datetime, name: str, *, must_agree: bool) -> datetime:
             return local
     if must_agree:
         raise ValueError(f"the offset of {moment} doesn't occur in {name}")
-    return moment.astimezone(zone)
+    return moment if name == _LOCAL_ZONE else moment.astimezone(zone)
+
+
+def _find_zone(name: str) -> tzinfo:
+    from zoneinfo import ZoneInfo  # slow to import
+
+    try:
+        # Each local time gets its own instance, as in boto3, so subtraction gives the elapsed time.
+        return import_module("dateutil.tz").tzlocal() if name == _LOCAL_ZONE else ZoneInfo(name)
+    except (ImportError, LookupError, OSError) as error:
+        package = "python-dateutil" if name == _LOCAL_ZONE else "tzdata"
+        raise ValueError(f"the time zone {name} is unknown here, so install {package}") from error
 
 
 def _to_members(column: list[Any], path: str) -> list[Any]:

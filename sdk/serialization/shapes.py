@@ -142,7 +142,10 @@ class Description:
             return self._lose(was[0], now[0], place)
         if (zone := name_zone(was[0])) is None:
             kind = type(was[0].tzinfo).__name__
-            text = f"a datetime would lose its time zone, a {kind} without a name. Use a ZoneInfo"
+            text = (
+                f"a datetime would lose its time zone, a {kind} without a name. Convert it to UTC "
+                "or a named ZoneInfo with `astimezone`"
+            )
             self.losses.append(Loss(text, is_zone=True))
         return DATETIME + (zone or "") if zone or is_text else None
 

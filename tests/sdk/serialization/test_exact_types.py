@@ -10,6 +10,7 @@ from collections import Counter, deque
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from pathlib import Path, PurePosixPath, PureWindowsPath
+from time import tzset
 from typing import Any, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -17,6 +18,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
+from dateutil import tz
 from tests.support.call_counts import counting_calls
 
 from perdure import App, Object, Service, State, handler, mapping, state, step
@@ -323,6 +325,48 @@ def test_refused_result_decodes_once_its_type_is_declared(value, hint):
     with pytest.raises(Untyped):
         codec_for(Any, Use.STEP_RESULT).decode(failure.value.content)
     assert outline(codec_for(hint, Use.STEP_RESULT).decode(failure.value.content)) == outline(value)
+
+
+@pytest.fixture
+def machine_zone(monkeypatch):
+    def set_zone(name):
+        monkeypatch.setenv("TZ", name)
+        tzset()
+
+    yield set_zone
+    monkeypatch.undo()
+    tzset()
+
+
+jobs = Service("LocalTimes")
+
+
+@step
+def describe_job() -> list[datetime]:
+    return [datetime(2027, 3, day, 9, tzinfo=tz.tzlocal()) for day in (27, 28)]
+
+
+@jobs.handler
+async def measure_job(start: datetime, end: datetime) -> tuple[timedelta, datetime]:
+    return end - start, start + timedelta(days=1)
+
+
+@jobs.handler
+async def review_job() -> tuple[timedelta, datetime]:
+    return await measure_job(*await describe_job())
+
+
+def test_local_times_keep_their_arithmetic_across_daylight_saving_time(durable, machine_zone):
+    machine_zone("Europe/Berlin")
+    assert durable.run(review_job).result == (timedelta(hours=23), NINE + timedelta(days=1))
+
+
+def test_local_time_keeps_its_offset_on_a_machine_in_another_zone(machine_zone):
+    machine_zone("Europe/Berlin")
+    codec = codec_for(datetime, Use.STATE)
+    content, _ = codec.record(NINE.replace(tzinfo=tz.tzlocal()))
+    machine_zone("America/New_York")
+    assert codec.decode(content).isoformat() == NINE.isoformat()
 
 
 class Seasonal(tzinfo):
