@@ -28,6 +28,7 @@ from perdure.sdk.serialization.untyped import encode_untyped
 _CLASS, _MODULE, _FIELDS = "perdure-error", "perdure-module", "perdure-fields"
 _ATTRIBUTES = "perdure-attributes"  # for errors that ``__init__`` couldn't rebuild from fields
 _CONFLICT = 409
+_OPEN = codec_for(Any, Use.STATE)  # for attributes without an annotation
 # The server and other SDKs record no class for these failures, so their messages identify them.
 _IMPLIED_CLASSES: dict[str, type[TerminalError]] = {
     "canceled": Cancelled,
@@ -147,8 +148,17 @@ def _encode_attributes(state: dict[str, Any], kind: type[TerminalError]) -> dict
     for name, value in state.items():
         if name not in COMMON_ATTRIBUTES or (name == "code" and not isinstance(value, int)):
             with suppress(Exception):  # bulkhead: codecs and libraries may raise anything
-                found[name] = _encode(value, hints.get(name, type(value)))
+                is_declared = name in hints
+                found[name] = _encode(value, hints[name]) if is_declared else _encode_open(value)
     return found
+
+
+def _encode_open(value: Any) -> bytes:
+    """Serializes an attribute without an annotation, so that a ``Decimal``, say, remains one."""
+    if not isinstance(value, bytes | bytearray):  # on their own, these aren't stored as JSON
+        with suppress(TypeError, ValueError):  # only an annotation could restore it
+            return _OPEN.encode(value)
+    return _encode(value, type(value))
 
 
 def _decode_attributes(found: dict[str, bytes], kind: type[TerminalError]) -> dict[str, Any]:
@@ -156,7 +166,7 @@ def _decode_attributes(found: dict[str, bytes], kind: type[TerminalError]) -> di
     values, hints = dict[str, Any](), _hints_of(kind)
     for name, content in found.items():
         try:
-            values[name] = _decode(content, hints.get(name, Any))
+            values[name] = _decode(content, hints[name]) if name in hints else _OPEN.decode(content)
         except (TypeError, ValueError):  # the attribute doesn't have the annotated type
             values[name] = json.loads(content)
     return values

@@ -195,6 +195,25 @@ def test_messages_of_errors_that_have_none() -> None:
     assert _send(NoCredit()).missing == Decimal("2.5")  # type: ignore[attr-defined]
 
 
+class Refused(TerminalError):
+    def __init__(self, detail) -> None:
+        super().__init__("refused")
+        self.detail = detail
+
+
+@pytest.mark.parametrize(
+    "detail",
+    [Decimal("2.50"), date(2030, 1, 31), {"due": [Decimal(1)]}, {1, 2}, "2.50", "", 3, None],
+    ids=repr,
+)
+def test_attribute_without_an_annotation_keeps_its_type(detail: object) -> None:
+    assert repr(vars(_send(Refused(detail)))["detail"]) == repr(detail)
+
+
+def test_attribute_that_needs_an_annotation_arrives_as_json() -> None:
+    assert vars(_send(Refused(Price(5))))["detail"] == {"cents": 5}
+
+
 def test_field_that_cannot_travel_stays_behind() -> None:
     found = _send(SoldOut("no tea", left=object()))
     assert (type(found), found.message, found.code) == (SoldOut, "no tea", 409)
