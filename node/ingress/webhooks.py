@@ -165,7 +165,7 @@ class WebhookReceiver:
             self._check_key(name, webhook, route.handler.kind, complete_key)
         check_decodable(catalogue, service, handler, body)
         kind = None if route is None else route.reusable_kind or route.handler.kind
-        runs_once = kind == HandlerKind.WORKFLOW_RUN
+        is_delivery = delivery is not None and kind != HandlerKind.WORKFLOW_RUN  # that runs once
         call = HandlerCall(
             service=service,
             handler=handler,
@@ -174,7 +174,8 @@ class WebhookReceiver:
             headers=tuple(
                 field for field in recorded.select(fields).items() if _is_forwarded(field[0])
             ),
-            idempotency_key=None if delivery is None or runs_once else f"{name}:{delivery}",
+            idempotency_key=f"{name}:{delivery}" if is_delivery else None,
+            is_delivery=is_delivery,
         )
         return resolve(catalogue, call, _SOURCE, self._clock, self._entropy)
 

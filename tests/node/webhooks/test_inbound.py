@@ -56,6 +56,9 @@ def test_delivery_calls_once(tmp_path: Path) -> None:
         assert again.json() == {**first.json(), "status": "PreviouslyAccepted"}
         await scene.ingress(path, body, standard("msg_2", body))
         await until(lambda: len(scene.taken) == 2)
+        found = await scene.admin("GET", f"/perdure/invocations/{first.json()['invocationId']}")
+        periods = found.json()["completion_retention_ms"], found.json()["journal_retention_ms"]
+        assert periods == (4 * 86_400_000, 86_400_000)  # providers redeliver for three days
         call = scene.taken[0]
         assert call.input == body
         names = {name for name, _ in call.headers}
