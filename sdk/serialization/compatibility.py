@@ -53,7 +53,7 @@ def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
         if is_text and ANY_BASE64.search(data, 0, PREFIX_BYTES):
             check_bytes(data, lambda: codec.write(found))
         if check_renames and codec.write(found) != data:
-            _check_names(data, lambda: codec.encode(found))  # it may have been written with aliases
+            check_field_names(data, lambda: codec.encode(found))  # it may use aliases
         return found
 
     return codec._replace(decode=decode)
@@ -126,7 +126,7 @@ def check_renamed(gone: list[str], new: list[str]) -> None:
         )
 
 
-def _check_names(was: bytes, write: Callable[[], bytes]) -> None:
+def check_field_names(was: bytes, write: Callable[[], bytes]) -> None:
     """Raises ``ValueError`` if a field appears to have been renamed since a value was stored.
 
     ``was`` is the stored JSON, and ``write`` serializes the value with its current type. A rename

@@ -41,8 +41,10 @@ ProblemKind = Literal[
     "state",
     "superseded",  # the chosen definition or guard's branch is older than the invocation
     "task",
+    "unused state",  # a field of a stored value seems to have been renamed
     "values",  # a call's input, a state write or the output differs
 ]
+_HARMLESS = ("arguments", "error class", "fault", "signal", "superseded", "unused state", "values")
 _CALLS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
 _NAMED_IN_CODE = (MessageType.RUN_COMMAND, MessageType.GET_PROMISE_COMMAND)
 _LOCATION = re.compile(r"[\w.-]{1,255}\.py:\d+ in [\w<>]+")
@@ -62,7 +64,7 @@ class ReplayProblem(msgspec.Struct, frozen=True):
     @property
     def is_harmless(self) -> bool:
         """Whether the invocation can continue in spite of the problem."""
-        return self.kind in ("arguments", "error class", "fault", "signal", "superseded", "values")
+        return self.kind in _HARMLESS
 
 
 def explain_mismatch(

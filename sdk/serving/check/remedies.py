@@ -141,6 +141,13 @@ def keep_state_name(attribute: str, stored: str, *, is_mapping: bool) -> str:
     return format_remedy(advice, f"{attribute} = {declaration}{quote(stored)})")
 
 
+def keep_old_field() -> str:
+    return format_remedy(
+        "If you renamed the field, keep the old one too, or its value will be lost:",
+        "old_name: OldType | None = None  # if it is set, move it to the new field",
+    )
+
+
 def keep_codec() -> str:
     return format_remedy(
         "Give the program the codec and the keys with which the value was stored:",

@@ -13,6 +13,7 @@ from perdure.sdk.api.mappings import MappingField, fields_of
 from perdure.sdk.api.states import StateField
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.serialization.compatibility import check_field_names
 from perdure.sdk.serving.check import remedies
 from perdure.sdk.serving.check.problems import ReplayProblem, explain_codec
 
@@ -37,7 +38,7 @@ class StateCheck:
         self._examples = dict[str, str]()  # one full name for each of these
 
     def read(self, state: StoredState) -> tuple[str, ReplayProblem] | None:
-        """Returns the field and its problem, or None if the value causes no error."""
+        """Returns the field and its problem, or None if the value is read in full."""
         attribute = self._find_attribute(state.name)
         if attribute is None:
             stem = _find_prefix(state.name) or state.name
@@ -52,12 +53,19 @@ class StateCheck:
         except Exception as error:  # bulkhead: the codec is the program's code
             return target, explain_codec(f"  now          {name_error(error)}")
         try:
-            field.codec.decode(content)
+            value = field.codec.decode(content)
         except Exception as error:  # bulkhead: validators are the program's code
             text = "  now          the value doesn't match the field's type"
             is_mapping = isinstance(field, MappingField)
             remedy = remedies.accept_old_state(attribute, is_mapping=is_mapping)
             return target, ReplayProblem("state", f"{text}: {escape(str(error))}", remedy, text)
+        # Handlers accept this, because fields also come and go for unrelated reasons.
+        try:
+            check_field_names(content, lambda: field.codec.encode(value))
+        except ValueError as error:
+            text = "  now          the type has lost a field and gained another"
+            detail = f"  now          {escape(str(error))}"
+            return target, ReplayProblem("unused state", detail, remedies.keep_old_field(), text)
         return None
 
     def find_renamed_fields(self) -> Iterator[Finding]:
