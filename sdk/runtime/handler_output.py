@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.runtime.attempt_reports import send_handler_report
+from perdure.sdk.runtime.expired_results import find_expiry
 from perdure.sdk.source_location import find_raising_line
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ def make_output(
             attempt.watcher.on_unawaited()
         result = task.result()
     elif isinstance(error, TerminalError):
+        if (expiry := find_expiry(attempt, error)) is not None:
+            return expiry
         result, location = attempt.payloads.encode_error(error), find_raising_line(error)
         send_handler_report(attempt, error)
     elif isinstance(error, JournalMismatch):

@@ -7,7 +7,7 @@ same point.
 
 from typing import NoReturn, Protocol
 
-from perdure.sdk.errors import ProgramFault
+from perdure.sdk.errors import NeedsCorrection, ProgramFault
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.runtime.cancellation import Cancellation
 
@@ -36,7 +36,7 @@ def stop_after_turn(attempt: Stoppable, fault: ProgramFault) -> None:
     attempt.passed_fault = attempt.passed_fault or fault
 
 
-def stop_now(attempt: Stoppable, fault: ProgramFault) -> NoReturn:
+def stop_now(attempt: Stoppable, fault: NeedsCorrection) -> NoReturn:
     """Stops in any case. The turn's commands are withdrawn, so that a fix can precede them."""
     # The server ends a cancelled handler that fails without having recorded a reaction.
     if not (attempt.journal.is_ended or attempt.cancellation.is_requested):
