@@ -914,7 +914,7 @@ def _caller_fell_short(history: History, site: Site) -> bool:
 
 @invariant(
     "A bulk retry doesn't repeat a failed call twice, even if its caller has failed too, apart "
-    "from three special cases."
+    "from two special cases."
 )
 def retries_repeat_only_once(history: History) -> Verdicts:
     for token, failures in Counter(event.token for event in history.find(Kind.GATE_FAILED)).items():
