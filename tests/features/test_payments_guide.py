@@ -154,7 +154,8 @@ def test_nobody_pays_twice_after_a_long_outage(shop):
     charged, uncharged = shop.order("charged"), shop.order("uncharged")
     shop.wait_out(days=2)
     assert sorted(shop.run(LIST)) == sorted([charged.id, uncharged.id])
-    assert "PY0009" in str(shop.run(DESCRIBE, charged))
+    description = shop.run(DESCRIBE, charged).error
+    assert "PY0009" in description and "charge" in description
     assert (shop.provider.ledger, shop.shipments) == ([("charged", 990)], {})
 
     shop.run(RESUME, uncharged)
@@ -203,6 +204,7 @@ def test_retry_charges_refunded_orders_again_but_not_declined_ones(shop, durable
     assert "restarts_saga" in {each.code for each in shop.run(PREVIEW).warnings}
     assert shop.payments("tea") == [990, -990]
     assert [shop.run(RETRY).done for _ in range(2)] == [1, 0]
+    assert shop.order("tea").describe().status == "failed"
     assert (shop.payments("tea"), shop.payments("stolen")) == ([990, -990, 990], [])
     assert shop.shipments == {"tea": 1}
 
