@@ -177,7 +177,7 @@ def patch(context: CliContext, name: str, **settings: bool | str | None) -> None
     """Override a service's settings.
 
     Settings that you omit are left unchanged. Overrides survive deploys of workers, until you reset
-    them. For a service at an address, they last until it is registered again.
+    them. For a service at an address, all but --private last until it is registered again.
     """
     body: Document = {key: value for key, value in settings.items() if value is not None}
     if not body:

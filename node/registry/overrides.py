@@ -53,13 +53,17 @@ def set_overrides(registry: Registry, name: str, overrides: Settings) -> Registr
 def inherit_overrides(before: Registry, after: Registry) -> Registry:
     """Applies the overrides in ``before`` to the services that run on workers in ``after``.
 
-    Returns ``after`` itself if nothing changed.
+    A service at an address inherits only its privacy, so that a deploy doesn't expose it. Returns
+    ``after`` itself if nothing changed.
     """
     revisions = (each for at in before.deployments.values() for each in at.services.values())
     overridden = {each.name for each in revisions if each.declared}
     for name in sorted(overridden & before.latest.keys() & after.latest.keys()):
+        overrides = find_overrides(before, name)
         if _runs_on_workers(after.deployments[after.latest[name]]):
-            after = set_overrides(after, name, find_overrides(before, name))
+            after = set_overrides(after, name, overrides)
+        elif overrides.get(_PUBLIC) is False:
+            after = set_overrides(after, name, find_overrides(after, name) | {_PUBLIC: False})
     return after
 
 

@@ -241,11 +241,21 @@ def test_workflow_retention_overrides_the_run_handler() -> None:
     assert reset_service(changed, "W", service.declared) == registry
 
 
-@pytest.mark.parametrize(("host", "is_public"), [("shop", True), ("embedded.invalid", False)])
-def test_registration_resets_overrides_only_at_an_address(host: str, is_public: bool) -> None:
+@pytest.mark.parametrize(("host", "timeout_ms"), [("shop", None), ("embedded.invalid", 5)])
+def test_registration_resets_overrides_only_at_an_address(host: str, timeout_ms) -> None:
     first = candidate(1, offers("A"), uri=f"http://{host}/", overwrites=True)
+    registry, _ = patch_service(registered(first), "A", SettingsPatch(abort_timeout_ms=5))
+    assert register(registry, first).registry.service("A").options.abort_timeout_ms == timeout_ms
+
+
+@pytest.mark.parametrize("host", ["old", "new"])
+def test_private_service_stays_private_until_it_is_reset(host: str) -> None:
+    first = candidate(1, offers("A"), uri="http://old/")
     registry, _ = patch_service(registered(first), "A", SettingsPatch(public=False))
-    assert register(registry, first).registry.service("A").public is is_public
+    second = candidate(2, offers("A"), uri=f"http://{host}/", overwrites=True)
+    registry = register(registry, second).registry
+    assert not registry.service("A").public
+    assert reset_service(registry, "A", ["public"]).service("A").public
 
 
 def test_refused_settings() -> None:
