@@ -3,7 +3,8 @@
 The server can't read an input that a payload codec has encoded. In that case, the caller looks up
 the values before encoding and sends them in a header, as a JSON object that maps pointers to
 strings. Pointers that have no value are concatenated under the ``missing`` key, as in
-``"{/a}{/b}"``. Release 0.6.0 doesn't send that key.
+``"{/a}{/b}"``. Release 0.6.0 doesn't send that key. An object or an array counts as missing, but
+its hash is sent too, for debouncing and batching.
 
 Callers may omit arguments that have a default, so a handler's metadata includes the defaults that
 its templates refer to.
@@ -33,6 +34,7 @@ Larger values are only scanned for the member that is needed, which is much fast
 _INDEX = re.compile(r"0|[1-9][0-9]*", re.ASCII)
 _VALUES = msgspec.json.Decoder(dict[str, str])
 _MISSING = "missing"  # no pointer can have this name
+_DIGEST = "sha256:"  # precedes the pointer of an object or an array
 _SCANNED_ITEMS_MAX = 100  # each item that is skipped in a large array needs a field in a struct
 
 
@@ -56,26 +58,30 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
     For example, ``/user/id`` in ``{"user": {"id": 7}}`` gives ``"7"``. Returns None if the input
     isn't JSON, or if the value is missing, null, an object or an array.
     """
-    names = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
-    try:
-        while len(body) > TEMPLATE_INPUT_BYTES_MAX:
-            if not names:
-                return msgspec.json.decode(body, type=str)  # no other scalar is this large
-            body = _scan_member(body, names.pop(0))
-        value = parse_json(body)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
-        return None
-    for name in names:
-        if isinstance(value, dict):
-            value = value.get(name)
-        elif isinstance(value, list) and _INDEX.fullmatch(name) and int(name) < len(value):
-            value = value[int(name)]
-        else:
-            return None
-    if value is None or isinstance(value, dict | list):
+    value = _select(body, pointer)
+    if value is None or isinstance(value, dict | list | bytes):
         return None
     text = value if isinstance(value, str) else json.dumps(value)
     return text if _can_be_stored(text) else None
+
+
+def find_digest(body: bytes, pointer: str, headers: Mapping[str, str]) -> str | None:
+    """Returns a hash of the object or array that ``pointer`` selects, or None if there is none.
+
+    The caller of an encoded input supplies the hash in ``headers``.
+    """
+    if HEADER in headers:
+        return find_in_header(headers, _DIGEST + pointer)
+    value = _select(body, pointer)
+    if not isinstance(value, dict | list | bytes):
+        return None
+    from hashlib import sha256  # rarely needed, and it loads OpenSSL
+
+    try:
+        content = value if isinstance(value, bytes) else json.dumps(value, sort_keys=True).encode()
+    except RecursionError:  # the parser accepts deeper nesting
+        content = body
+    return sha256(content).hexdigest()
 
 
 def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
@@ -117,6 +123,8 @@ def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -
             text = text[:INPUT_VALUE_CHARACTERS_MAX] + sha256(text.encode()).hexdigest()
         if text is None:
             values[_MISSING] += f"{{{pointer}}}"
+            if (digest := find_digest(body, pointer, {})) is not None:
+                values[_DIGEST + pointer] = digest
         else:
             values[pointer] = text
     return json.dumps(values, separators=(",", ":"))
@@ -175,6 +183,29 @@ def parse_json(body: bytes) -> object:
         return msgspec.json.decode(body)
     except msgspec.MsgspecError:  # msgspec is stricter than other parsers.
         return json.loads(body.decode("utf-8-sig"), parse_constant=_refuse)
+
+
+def _select(body: bytes, pointer: str) -> object:
+    """Returns the value at ``pointer``, or None. A large object or array is returned unparsed."""
+    names = [step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]]
+    try:
+        while len(body) > TEMPLATE_INPUT_BYTES_MAX:
+            if not names:
+                if body.lstrip().startswith((b"{", b"[")):
+                    return body
+                return msgspec.json.decode(body, type=str)  # no other scalar is this large
+            body = _scan_member(body, names.pop(0))
+        value = parse_json(body)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return None
+    for name in names:
+        if isinstance(value, dict):
+            value = value.get(name)
+        elif isinstance(value, list) and _INDEX.fullmatch(name) and int(name) < len(value):
+            value = value[int(name)]
+        else:
+            return None
+    return value
 
 
 def _refuse(constant: str) -> NoReturn:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 from unittest.mock import patch
@@ -11,6 +12,7 @@ from uuid import UUID
 import pytest
 
 from perdure import AesGcmCodec, App, Gather, SendsRefused, Service, TerminalError, sync, uuid4
+from perdure.node.registry import input_check
 from perdure.sdk.api import batch_inputs
 
 usage = Service("BatchUsage", elsewhere=True)
@@ -73,8 +75,14 @@ def call_blocking() -> int:
     return 0
 
 
-def without_the_check():
+def without_the_senders_check():
     return patch.object(batch_inputs, "_find_refusal", lambda *_: "")
+
+
+@contextmanager
+def without_the_check():
+    with without_the_senders_check(), patch.object(input_check, "_make_readers", lambda _: ()):
+        yield
 
 
 @pytest.fixture(params=[None, AesGcmCodec({"1": bytes(32)})], ids=["plain", "encrypted"])
@@ -99,6 +107,15 @@ def test_send_many_sends_the_other_inputs(served):
     first, second, third, fourth = caught.value.ids
     assert (second, third, fourth, [*caught.value.errors]) == (None, first, None, [1, 3])
     assert served.client.invocation(record, first).result() == [1, 2]
+
+
+def test_the_server_refuses_an_item_that_its_sender_did_not_check(durable):
+    durable.serve(App(usage))
+    first = durable.client.send(record, [Event(1)])
+    with without_the_senders_check(), pytest.raises(TerminalError, match="wasn't batched"):
+        durable.client.send(record, [BAD])
+    durable.client.send(record, [Event(2)])
+    assert first.result() == [1, 2]
 
 
 def test_other_handlers_judge_their_own_input(served):

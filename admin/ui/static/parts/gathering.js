@@ -48,7 +48,7 @@ function GatheringForm({ of, target, onClose, onDone }) {
   const [by, setBy] = useState(of.by ?? "");
   const settings = {
     [KINDS.off]: { off: true },
-    [KINDS.last]: { quiet, by, at_most: quiet && atMost, ...(overlap === OVERLAP.wait && { overlap: false }) },
+    [KINDS.last]: { quiet, by, at_most: quiet && atMost, overlap: overlap === OVERLAP.allow },
     [KINDS.batch]: { within, by, count: Number(count), lists: of.lists ?? false },
   }[kind];
   return html`<${FormDialog} title="Debouncing and batching" button="Save" onSubmit=${() => send("PUT", target, settings).then(onDone)} onClose=${onClose}>
