@@ -1,40 +1,50 @@
-"""Warns when handlers or steps use a Flask application context that was pushed at import.
+"""Gives each attempt its own Flask application context, if the program pushed one at import.
 
 Celery and RQ workers often push one, because they run one job at a time. Here, concurrent
-invocations inherit it, together with its ``g`` and its Flask-SQLAlchemy session. Only using the
-context is reported, so a program whose steps get their own contexts sees no warning.
+invocations would inherit it, together with its ``g`` and its Flask-SQLAlchemy session.
 """
 
 import sys
+from collections.abc import Iterator
 from typing import Any
+from weakref import WeakSet
 
-from perdure.sdk.mistakes import isolating_check, warn_of_mistake
-from perdure.sdk.runtime.logs import invocation_id
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.api.middleware import Attempt, around_handlers, around_steps
+
+# The contexts that were pushed at startup, and those that replace them in handlers.
+_shared = WeakSet[Any]()
 
 
-@isolating_check()
-def watch_flask_context() -> None:
-    """Arranges for a warning when an invocation first uses the current application context."""
+def separate_flask_contexts() -> None:
+    """Prevents attempts from sharing the current application context, if there is one."""
+    context = _find_context()
+    # Test suites push a context around each test, in order to share its session.
+    if context is None or context.app.testing:
+        return
+    _shared.add(context)
+    for declared in (around_handlers, around_steps):
+        if in_own_context not in declared:
+            declared.insert(0, in_own_context)  # the program's middleware may set values in ``g``
+
+
+def in_own_context(attempt: Attempt) -> Iterator[None]:
+    """Replaces a shared context. A step's ``g`` starts with the values of its handler's."""
+    inherited = _find_context()
+    if inherited is None or inherited not in _shared:
+        return
+    with inherited.app.app_context() as context:
+        if attempt.step:
+            vars(context.g).update(vars(inherited.g))
+        else:
+            _shared.add(context)
+        yield
+
+
+def _find_context() -> Any:
     flask: Any = sys.modules.get("flask")
-    # Test suites routinely push a context around each test.
-    if flask is None or not flask.has_app_context() or flask.current_app.testing:
-        return
-    context = flask.globals.app_ctx._get_current_object()
-    original: Any = type(context)
-    if original.__module__ == __name__:  # another application is already watching it
-        return
-
-    def read(self: Any, name: str) -> Any:
-        if name in ("app", "g") and invocation_id.get():
-            self.__class__ = original
-            warn_of_mistake(
-                "flask-context",
-                f"{find_user_code()} uses a Flask application context that was pushed at startup. "
-                "Concurrent invocations share its `g` and its database session, so one can discard "
-                "another's writes. Remove the `push()`, and declare a @step_middleware that runs "
-                "`with app.app_context(): yield`",
-            )
-        return original.__getattribute__(self, name)
-
-    context.__class__ = type(original.__name__, (original,), {"__getattribute__": read})
+    if flask is None or not flask.has_app_context():
+        return None
+    names = vars(flask.globals)  # Flask 2.2 replaced the stack
+    if "app_ctx" in names:
+        return names["app_ctx"]._get_current_object()
+    return names["_app_ctx_stack"].top

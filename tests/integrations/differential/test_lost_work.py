@@ -2,8 +2,7 @@
 
 import asyncio
 
-import flask
-from tests.integrations.differential.harness import agrees, reports
+from tests.integrations.differential.harness import reports
 from tests.integrations.differential.steps import echo, make_note
 
 from perdure import step
@@ -55,32 +54,5 @@ def test_abandoned_generator(side):
         async for page in pages(name):
             return page
         return None
-
-    return main
-
-
-@reports("app_context")
-def test_flask_context_pushed_at_import(side, request):
-    context = flask.Flask("shop").app_context()
-    context.push()
-    request.addfinalizer(context.pop)
-
-    @step
-    def save(name: str) -> None:
-        flask.g.user = name  # reported
-
-    async def main(name):
-        await save(name)
-
-    return main
-
-
-@agrees
-def test_flask_context_that_cannot_be_watched(side, monkeypatch):
-    monkeypatch.delattr(flask.globals, "app_ctx", raising=False)  # as before Flask 2.2
-    side.resources.enter_context(flask.Flask("shop").app_context())
-
-    async def main(name):
-        return await echo(name)
 
     return main
