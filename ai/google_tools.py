@@ -13,6 +13,7 @@ from google.adk.plugins import BasePlugin, PluginManager, ReflectAndRetryToolPlu
 
 from perdure.ai.subagents import warn_of_subagent
 from perdure.ai.tool_errors import ToolPolicy
+from perdure.sdk.detectors.run_contexts import ContextGuard
 from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.steps.caller_policy import caller_policy
@@ -20,6 +21,7 @@ from perdure.sdk.steps.caller_policy import caller_policy
 _ERROR_ADVICE = "return it as the tool's result, or give the agent an `on_tool_error_callback`"
 _SUBAGENT_ADVICE = "Use `AgentTool`, or run that agent in an `async` tool, outside any step"
 _running_tool = ContextVar[object]("running_tool", default=None)
+_guard = ContextVar[ContextGuard | None]("context_guard", default=None)
 
 run_location = ContextVar("run_location", default="the handler")
 """The line that started the current agent run."""
@@ -46,11 +48,14 @@ def _enter_tool(*, tool: Any, tool_context: Any, **_: Any) -> None:
     is_handled = bool(callbacks) or any(map(_handles_errors, run.plugin_manager.plugins))
     caller_policy.set(ToolPolicy(is_handled=is_handled, advice=_ERROR_ADVICE))
     _running_tool.set(getattr(tool, "func", tool.run_async))
+    _guard.set(ContextGuard(tool.name, tool_context, is_stored=True))
 
 
 def _leave_tool(**_: Any) -> None:
     caller_policy.set(None)
     _running_tool.set(None)
+    if (guard := _guard.get()) is not None:
+        guard.finish()
 
 
 def _handles_errors(plugin: BasePlugin) -> bool:

@@ -36,6 +36,7 @@ from perdure.ai.mcp_labels import find_recorded_labels, watching_sessions
 from perdure.sdk import errors
 from perdure.sdk.api.steps import step
 from perdure.sdk.detectors.lost_changes import watch_changes
+from perdure.sdk.detectors.run_contexts import ContextGuard
 from perdure.sdk.errors import StepFailed
 from perdure.sdk.mistakes import isolating_check
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
@@ -92,7 +93,8 @@ class _Call:
         self._policy = FunctionPolicy(name)
 
     async def record(self, **options: Any) -> Any:
-        return await run_asking(partial(self._record_step, options))
+        with ContextGuard(self._name, _find_runtime()):
+            return await run_asking(partial(self._record_step, options))
 
     async def _record_step(self, options: dict[str, Any], answers: list[Any]) -> bytes:
         async def wait() -> bytes:
@@ -140,11 +142,14 @@ def _options_of(function: Any) -> dict[str, Any]:
 @isolating_check()
 def _watch_context(result: Awaitable[Any], function: Any) -> None:
     """Warns if a node or tool modifies ``runtime.context``."""
-    runtime: object = None
-    with suppress(RuntimeError, KeyError):  # no graph is running
-        runtime = get_runtime()
     tool = getattr(function, "__self__", None)
-    watch_changes(result, _name_of(function), getattr(tool, "func", function), [runtime])
+    watch_changes(result, _name_of(function), getattr(tool, "func", function), [_find_runtime()])
+
+
+def _find_runtime() -> object:
+    with suppress(RuntimeError, KeyError):  # no graph is running
+        return get_runtime()
+    return None
 
 
 def _name_of(function: Any) -> str:

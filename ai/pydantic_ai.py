@@ -69,6 +69,7 @@ from perdure.sdk import errors
 from perdure.sdk.api.context import awakeable, changed, now, uuid4
 from perdure.sdk.api.steps import Step, StepOptions, step
 from perdure.sdk.detectors.lost_changes import watch_changes
+from perdure.sdk.detectors.run_contexts import ContextGuard
 from perdure.sdk.errors import (
     JournalMismatch,
     OutsideHandler,
@@ -194,7 +195,8 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **options: Any) -> Any:
         if not self.in_durable_context:
             return await super().wrap_tool_execute(ctx, **options)
-        with calling_tool(ctx, options["call"].tool_name):
+        name = options["call"].tool_name
+        with calling_tool(ctx, name), ContextGuard(name, ctx):
             return await super().wrap_tool_execute(ctx, **options)
 
     async def after_output_validate(self, ctx: RunContext[AgentDepsT], **options: Any) -> Any:

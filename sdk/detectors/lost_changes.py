@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 
 from perdure.sdk import mistakes, strict_mode
 from perdure.sdk.detectors.object_graph import Part, is_reachable, take_snapshot
-from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.handler_attempt import HandlerAttempt
+from perdure.sdk.runtime.loop import DurableFuture, TurnObserver
 from perdure.sdk.serialization.copies import ATOMS
 from perdure.sdk.source_location import describe_function
 
@@ -38,10 +39,16 @@ def watch_changes(result: object, name: str, function: Any, values: Iterable[Any
     values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
     shared = [each for each in values if type(each) not in ATOMS]
     if shared:
-        if not isinstance(loop.turn_observer, _Comparison):
-            loop.turn_observer = _Comparison(handler)
         location = result.place if ":" in result.place else loop.find_caller()
-        loop.turn_observer.steps.append(_WatchedStep(result, name, function, location, shared))
+        observe_turns(attempt).steps.append(_WatchedStep(result, name, function, location, shared))
+
+
+def observe_turns(attempt: HandlerAttempt) -> "_Comparison":
+    """Returns the observer of an attempt's turns, which is created on first use."""
+    loop = attempt.loop
+    if not isinstance(loop.turn_observer, _Comparison):
+        loop.turn_observer = _Comparison((attempt.definition or attempt.handler).function)
+    return loop.turn_observer
 
 
 class _WatchedStep(NamedTuple):
@@ -60,11 +67,14 @@ class _Comparison:
 
     def __init__(self, handler: object) -> None:
         self.steps = deque[_WatchedStep]()
+        self.guards = list[TurnObserver]()  # the oldest comes first
         self._handler = handler
         self._snapshots: list[tuple[_WatchedStep, dict[int, Part]]] = []
         self._examined: dict[int, object] = {}  # retains the objects, so that IDs aren't reused
 
     def end_turn(self) -> None:
+        for guard in self.guards[:_STEPS_MAX]:
+            guard.end_turn()
         while self.steps and len(self._snapshots) < _STEPS_MAX:
             step = self.steps.popleft()
             if not step.result.done():
@@ -72,6 +82,8 @@ class _Comparison:
                     self._snapshots.append((step, take_snapshot(step.values)))
 
     def begin_turn(self) -> None:
+        for guard in self.guards[:_STEPS_MAX]:
+            guard.begin_turn()
         for _, parts in self._snapshots:
             with mistakes.isolating_check():
                 for key, part in parts.items():

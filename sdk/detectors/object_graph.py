@@ -23,7 +23,8 @@ from types import (
 )
 from typing import Any, NamedTuple
 
-from perdure.sdk.serialization.copies import ATOMS
+from perdure.sdk.serialization.copies import ATOMS, is_copied
+from perdure.sdk.serialization.records import field_names
 from perdure.sdk.source_location import is_users
 
 # These limit a snapshot to about a millisecond, and a search to about a tenth of a second.
@@ -67,16 +68,17 @@ class Part(NamedTuple):
         return None if all(map(_is_same, self.items, items)) else self.path
 
 
-def take_snapshot(values: Iterable[Any]) -> dict[int, Part]:
+def take_snapshot(values: Iterable[Any], *, only_records: bool = False) -> dict[int, Part]:
     """Returns the collections and the program's own objects within ``values``, by their ``id``.
 
     The objects of libraries, such as clients and mocks, are left out. So are private attributes,
-    which tend to be caches, except for lists, which tend to collect results.
+    which tend to be caches, except for lists, which tend to collect results. ``only_records`` also
+    leaves out instances of plain classes, as opposed to dataclasses and models.
     """
     parts: dict[int, Part] = {}
     queue = [(type(each).__name__, each) for each in values if type(each) not in ATOMS]
     for path, value in islice(queue, _OBJECTS_MAX):
-        if id(value) in parts:
+        if id(value) in parts or (only_records and not _is_record(type(value))):
             continue
         part = parts[id(value)] = Part(path, value, _read_attributes(value), _read_items(value))
         if len(queue) < _OBJECTS_MAX:
@@ -178,6 +180,10 @@ def _is_data(kind: Any) -> bool:
     if issubclass(kind, SimpleNamespace | UserDict | UserList):
         return True
     return _is_users_module(kind.__module__) and not _is_resource(kind)
+
+
+def _is_record(kind: Any) -> bool:
+    return bool(_find_context_fields(kind)) or is_copied(kind) or field_names(kind) is not None
 
 
 def _is_public(name: object) -> bool:

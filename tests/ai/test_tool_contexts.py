@@ -1,5 +1,8 @@
-"""In every framework, a step's change to the run's context is reported."""
+"""In every framework, a step's change to the run's context is reported, or pauses its handler."""
 
+from dataclasses import dataclass, field
+
+import pytest
 from agents import RunContextWrapper
 from google.adk.agents import LlmAgent
 from google.adk.agents.invocation_context import InvocationContext
@@ -11,6 +14,7 @@ from tests.sdk.strict_runs import run
 
 from perdure import step
 from perdure.ai import langgraph, pydantic_ai
+from perdure.embed.testing.errors import Stuck
 
 
 class Cart:
@@ -75,3 +79,67 @@ def test_google_state(caplog):
 
     run(buy)
     assert "modified Context.state" in caplog.text
+
+
+@dataclass
+class Order:
+    items: list[str] = field(default_factory=list)
+    cart: Cart = field(default_factory=Cart)
+
+
+SHARED_ORDER = Order()
+
+
+@pytest.fixture(params=["pydantic-ai", "langgraph"])
+def apply(request):
+    """Calls a function with a run's context, in a tool or node that is a step unless it's async."""
+
+    async def apply(change, order, *, is_step=True):
+        def tool(ctx: RunContext[Order]) -> None:
+            change(ctx.deps)
+
+        async def async_tool(ctx: RunContext[Order]) -> None:
+            await step(int)()
+            change(ctx.deps)
+            await step(int)()
+
+        def node(state, runtime):
+            change(runtime.context)
+
+        async def async_node(state, runtime):
+            change(runtime.context)
+
+        if request.param == "langgraph":
+            builder = StateGraph(dict).add_node("add", node if is_step else async_node)
+            await builder.set_entry_point("add").compile().ainvoke({}, context=order)
+        else:
+            tools = [tool if is_step else async_tool]
+            agent = Agent("test", name="clerk", tools=tools, capabilities=[pydantic_ai.Durable()])
+            await agent.run("tea", deps=order)
+
+    return apply
+
+
+def add_tea(order):
+    order.items.append("tea")
+
+
+def test_change_that_the_handler_would_read_pauses(apply):
+    async def buy() -> list[str]:
+        order = Order()
+        await apply(add_tea, order)
+        return order.items
+
+    with pytest.raises(Stuck, match=r"a step modified Run\w+\.\w+\.items.*PY0006"):
+        run(buy)
+
+
+@pytest.mark.parametrize("case", ["async", "global", "plain class"])
+def test_other_changes_do_not_pause(apply, case):
+    async def buy() -> bool:
+        order = SHARED_ORDER if case == "global" else Order()
+        change = (lambda order: add_tea(order.cart)) if case == "plain class" else add_tea
+        await apply(change, order, is_step=case != "async")
+        return order is not None
+
+    assert run(buy)
