@@ -11,7 +11,6 @@ handlers.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any
-from weakref import WeakKeyDictionary, ref
 
 from perdure.ai import requirements as _requirements
 
@@ -20,9 +19,9 @@ with _requirements.importing(_requirements.GOOGLE_ADK):
     from google.adk.events import Event
     from google.adk.models import BaseLlm, LLMRegistry, LlmRequest, LlmResponse
     from google.adk.runners import Runner
-    from google.adk.sessions import InMemorySessionService
     from pydantic_core import to_json
 
+    from perdure.ai.google_memory import check_sessions
     from perdure.ai.google_providers import agent_run
     from perdure.ai.google_sessions import StateSessions
     from perdure.ai.google_tools import report_subagent, run_location
@@ -31,17 +30,13 @@ from perdure.ai.event_packing import pack_events, unpack_events
 from perdure.ai.model_requests import request_model
 from perdure.ai.refusals import is_final_code, is_refused
 from perdure.sdk import errors
-from perdure.sdk.mistakes import isolating_check, warn_of_mistake
 from perdure.sdk.retries import UNTIL_IT_WORKS, Retry
-from perdure.sdk.runtime.handler_attempt import current, is_in_handler
+from perdure.sdk.runtime.handler_attempt import is_in_handler
 from perdure.sdk.source_location import find_user_code
 
 __all__ = ["DurableModel", "DurableRunner", "OnResponse", "StateSessions"]
 
 errors.results += (LlmCallsLimitExceededError,)
-
-# The event loop of the first attempt that used each in-memory session service.
-_first_loops = WeakKeyDictionary[Any, Any]()
 
 OnResponse = Callable[[LlmResponse], Awaitable[None]]
 """A callback that receives partial responses, such as tokens, as they arrive."""
@@ -140,7 +135,7 @@ class DurableRunner(Runner):  # type: ignore[misc]
     async def run_async(self, **options: Any) -> AsyncGenerator[Event, None]:
         if is_in_handler():
             run_location.set(find_user_code())
-            _check_sessions(self.session_service)
+            check_sessions(self.session_service, run_location.get())
         with agent_run():
             async for event in super().run_async(**options):
                 yield event
@@ -153,16 +148,3 @@ def _is_outage(response: LlmResponse) -> bool:
     if not code or code == response.finish_reason or response.content:
         return False
     return not is_final_code(code)
-
-
-@isolating_check()
-def _check_sessions(service: object) -> None:
-    if isinstance(service, InMemorySessionService):
-        loop = current().loop
-        if _first_loops.setdefault(service, ref(loop))() is not loop:
-            warn_of_mistake(
-                "shared-sessions",
-                f"{run_location.get()} uses an InMemorySessionService that outlives the handler, "
-                "so a replay sees the events of earlier attempts. Create the service in the "
-                "handler, or use `StateSessions` to keep the conversation",
-            )

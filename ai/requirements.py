@@ -36,6 +36,8 @@ _LANGGRAPH_NAMES = (
     "langgraph.pregel._messages:_dict_with_id",
     "langgraph.pregel._messages:_map_messages",
     "langgraph.pregel._messages:_stamped",
+    "langgraph.pregel._loop#checkpoint_config",
+    "langgraph.pregel._loop:AsyncPregelLoop.amatch_cached_writes",
     "langgraph.pregel._runner:arun_with_retry",
 )
 _PREBUILT_NAMES = (

@@ -10,11 +10,15 @@ from google.adk.events import Event, EventActions
 from google.adk.models import BaseLlm, LlmRequest, LlmResponse
 from google.adk.platform.time import get_time
 from google.adk.platform.uuid import new_uuid
+from google.adk.sessions import InMemorySessionService
 from google.adk.sessions.base_session_service import GetSessionConfig
+from google.adk.tools import ToolContext
 from google.genai import errors, types
+from tests.sdk import strict_runs
 
 from perdure import Object, TerminalError, awakeable, handler, state, step
 from perdure.ai.google_adk import DurableModel, DurableRunner, StateSessions
+from perdure.embed.testing.errors import Stuck
 from perdure.testing import Durable, Run
 
 
@@ -180,3 +184,34 @@ def test_sessions_are_read_in_part() -> None:
         assert await sessions.get_session(**names, session_id="1") is None
 
     asyncio.run(read())
+
+
+def ask_with_sessions(make_sessions, *tools):
+    agent = LlmAgent(name="clerk", model=DurableModel(Rules()), tools=[*tools])
+
+    async def ask() -> int:
+        options = {"session_service": make_sessions(), "auto_create_session": True}
+        runner = DurableRunner(agent=agent, app_name="shop", **options)
+        message = types.UserContent("money" if tools else "hello")
+        events = runner.run_async(user_id="ada", session_id="1", new_message=message)
+        return len([each async for each in events])
+
+    return strict_runs.run(ask)
+
+
+def test_sessions_in_memory_must_belong_to_the_handler() -> None:
+    assert ask_with_sessions(InMemorySessionService) == 1
+    shared = InMemorySessionService()
+    with pytest.raises(Stuck, match=r"outlives the handler.*PY0004"):
+        ask_with_sessions(lambda: shared)
+
+
+def test_step_that_writes_session_state_pauses() -> None:
+    @step
+    def refund(cents: int, tool_context: ToolContext) -> None:
+        tool_context.state["cents"] = cents
+
+    def look_up(order: str) -> None: ...
+
+    with pytest.raises(Stuck, match=r"modified \w+\.state.* during refund.*PY0006"):
+        ask_with_sessions(InMemorySessionService, refund, look_up)

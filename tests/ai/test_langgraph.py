@@ -12,10 +12,12 @@ from langchain_core.messages import AIMessage, AnyMessage, HumanMessage
 from langchain_core.output_parsers import StrOutputParser
 from langchain_core.runnables import Runnable
 from langchain_core.tools import StructuredTool, ToolException
+from langgraph.cache.memory import InMemoryCache
 from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
-from langgraph.types import RetryPolicy
+from langgraph.types import CachePolicy, RetryPolicy
 from tests.ai.langgraph_program import make_service
+from tests.sdk import strict_runs
 
 from perdure import Retry, Service, StepFailed, awakeable, current_step, step
 from perdure.ai.langgraph import DurableModel, durable
@@ -270,3 +272,21 @@ def durable_engine(request: pytest.FixtureRequest) -> Durable:
     """The fixture ``durable``: here this is the name of a function."""
     found: Durable = request.getfixturevalue("durable")
     return found
+
+
+def test_node_cache_has_no_effect_in_a_handler(caplog) -> None:
+    calls = []
+
+    def double(number: int) -> int:
+        calls.append(number)
+        return 2 * number
+
+    builder = StateGraph(int).add_node(double, cache_policy=CachePolicy())
+    graph = builder.set_entry_point("double").compile(cache=InMemoryCache())
+
+    async def work() -> int:
+        return await graph.ainvoke(2)
+
+    assert [strict_runs.run(work), strict_runs.run(work)] == [4, 4]
+    assert calls == [2, 2]
+    assert "has no effect in a handler" in caplog.text

@@ -11,9 +11,11 @@ from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from langgraph.types import Command, Interrupt, Send, interrupt
+from tests.sdk import strict_runs
 
 from perdure import Service, awakeable, step
 from perdure.ai.langgraph import durable as durable_node
+from perdure.embed.testing.errors import Stuck
 from perdure.testing import Durable
 
 
@@ -179,3 +181,19 @@ def test_subgraph_asks(people: People, make: Callable[[], Any]) -> None:
     found = people.answer(builder, {"first?": "1", "second?": "2"})
     assert found[-2:] == ["1", "2"]
     assert people.questions == ["first?", "second?"]
+
+
+def test_resuming_the_graph_of_another_invocation_pauses() -> None:
+    builder = StateGraph(dict).add_node("ask", lambda _: {"answer": interrupt("Pay?")})
+    graph = builder.set_entry_point("ask").compile(checkpointer=InMemorySaver())
+    thread: Any = {"configurable": {"thread_id": "order-7"}}
+
+    async def ask() -> None:
+        await graph.ainvoke({}, thread)
+
+    async def answer() -> None:
+        await graph.ainvoke(Command(resume="yes"), thread)
+
+    strict_runs.run(ask)
+    with pytest.raises(Stuck, match=r"resumes a graph.*PY0004"):
+        strict_runs.run(answer)

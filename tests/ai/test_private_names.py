@@ -3,17 +3,12 @@
 import asyncio
 import re
 import runpy
-import sys
 from importlib import import_module, metadata
 
 import pytest
 from google.adk.plugins import PluginManager
-from langgraph.cache.memory import InMemoryCache
-from langgraph.graph import START, StateGraph
-from langgraph.types import CachePolicy
 from tests.support.renamed_names import remove_name
 
-from perdure import Service
 from perdure.ai import requirements
 from perdure.ai.mcp_labels import watching_sessions
 from perdure.core.private_names import IncompatibleLibrary
@@ -50,33 +45,6 @@ def test_adapter_names_the_version_if_a_public_name_is_missing(monkeypatch):
     version = metadata.version("langgraph")
     with pytest.raises(ImportError, match=f"langgraph {version}: .*GraphRecursionError"):
         import_again("perdure.ai.langgraph")
-
-
-@pytest.mark.parametrize("name", ["AsyncPregelLoop", "AsyncPregelLoop.amatch_cached_writes", ""])
-def test_cache_detector_is_skipped_without_its_hook(name, monkeypatch, tmp_path):
-    import_module("perdure.ai.langgraph")
-    if name:
-        remove_name(f"langgraph.pregel._loop:{name}", monkeypatch, tmp_path)
-    else:
-        monkeypatch.setitem(sys.modules, "langgraph.pregel._loop", None)
-    import_again("perdure.ai.langgraph_cache")
-
-
-def test_graph_runs_although_the_cache_detector_fails(durable, monkeypatch):
-    import_module("perdure.ai.langgraph")
-    monkeypatch.delattr("perdure.ai.langgraph_cache.current")
-
-    async def node(number):
-        return 2 * number
-
-    builder = StateGraph(int).add_node("double", node, cache_policy=CachePolicy())
-    graph = builder.add_edge(START, "double").compile(cache=InMemoryCache())
-
-    @Service("Maths", elsewhere=True).handler
-    async def double(number: int) -> int:
-        return await graph.ainvoke(number)
-
-    assert durable.run(double, 2).result == 4
 
 
 def test_session_detector_is_skipped_without_its_hook(monkeypatch):
