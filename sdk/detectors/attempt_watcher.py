@@ -4,7 +4,7 @@ These methods run in every attempt, so each first tests whether a detector has a
 """
 
 import asyncio
-from types import FrameType
+from types import CodeType, FrameType
 
 import msgspec
 
@@ -22,6 +22,7 @@ class AttemptWatcher(msgspec.Struct):
 
     attempt: HandlerAttempt
     waits: SignalWaits | None = None  # created by the first wait for a signal
+    checked_uses: set[tuple[CodeType, int]] = set()
 
     def on_waiting(self, main: "asyncio.Task[bytes]") -> None:
         if self.waits is not None and self.waits.contested:
@@ -43,7 +44,7 @@ class AttemptWatcher(msgspec.Struct):
     def on_value_use(self, pending: object, frame: FrameType) -> None:
         from perdure.sdk.detectors.pending_values import check_use  # rarely needed
 
-        check_use(self.attempt, pending, frame)
+        check_use(self.attempt, pending, frame, self.checked_uses)
 
     def on_unawaited(self) -> None:
         warn_of_unawaited(self.attempt.loop)

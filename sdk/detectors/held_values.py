@@ -2,7 +2,9 @@
 
 import dis
 from collections.abc import Iterable
+from contextvars import copy_context
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any
 
@@ -13,17 +15,29 @@ from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.pacing import handler_threads
 
 _JUMPS = frozenset(each for each in dis.hasjrel if dis.opname[each] != "JUMP_BACKWARD_NO_INTERRUPT")
+TESTS = ("POP_JUMP_", "TO_BOOL", "UNARY_NOT")
+"""The prefixes of the names of the instructions that test their operand."""
 
 
-def holds_any(
-    attempt: HandlerAttempt, targets: Iterable[object], running: FrameType | None = None
-) -> bool:
-    """Returns whether a handler can still reach one of ``targets``.
-
-    If the handler isn't waiting, ``running`` is its innermost frame.
-    """
-    held = [value for each in _find_frames(attempt, running) for value in _find_live_values(each)]
+def holds_any(attempt: HandlerAttempt, targets: Iterable[object]) -> bool:
+    """Returns whether a waiting handler can still reach one of ``targets``."""
+    held = [value for each in _find_frames(attempt, None) for value in _find_live_values(each)]
     return any(is_reachable(each, [held]) for each in targets)
+
+
+def may_await(attempt: HandlerAttempt, pending: object, running: FrameType) -> bool:
+    """Returns whether anything could await ``pending``. ``running`` is the innermost frame.
+
+    Unfinished expressions and the frames of libraries can't be searched, so a variable also counts
+    if an earlier line may have passed it to them.
+    """
+    held = list[object]()
+    for frame in _find_frames(attempt, running):
+        names = _find_shared_names(frame.f_code)
+        held += _find_live_values(frame)
+        held += (value for name, value in frame.f_locals.items() if name in names)
+    others = [*copy_context().values(), running.f_globals]
+    return is_reachable(pending, [held]) or is_reachable(pending, [others])
 
 
 def _find_frames(attempt: HandlerAttempt, running: FrameType | None) -> Iterable[FrameType]:
@@ -64,4 +78,18 @@ def _find_live_names(code: CodeType, start: int) -> set[str]:
     for each in instructions:
         if each.offset >= start and "LOAD_FAST" in each.opname:
             names.update(each.argval if isinstance(each.argval, tuple) else [each.argval])
+    return names
+
+
+@lru_cache(maxsize=4096)
+def _find_shared_names(code: CodeType) -> set[str]:
+    """Returns the variables that are read for more than a test, some text or an awakeable's ID."""
+    names = set[str]()
+    instructions = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
+    for each, following in pairwise(instructions):
+        if "LOAD_FAST" in each.opname:
+            loaded = each.argval if isinstance(each.argval, tuple) else (each.argval,)
+            is_id = (following.opname, following.argval) == ("LOAD_ATTR", "id")
+            is_used_up = is_id or following.opname.startswith((*TESTS, "FORMAT_"))
+            names.update(loaded[:-1] if is_used_up else loaded)
     return names

@@ -9,7 +9,7 @@ import dis
 from functools import lru_cache
 from types import CodeType, FrameType
 
-from perdure.sdk.detectors.held_values import holds_any
+from perdure.sdk.detectors.held_values import TESTS, may_await
 from perdure.sdk.errors import MissingAwait
 from perdure.sdk.mistakes import isolating_check
 from perdure.sdk.runtime.asyncio_internals import has_callbacks
@@ -19,18 +19,25 @@ from perdure.sdk.runtime.stops import stop
 from perdure.sdk.runtime.waiting import has_lost_race
 from perdure.sdk.source_location import find_user_code
 
-_TESTS = ("POP_JUMP_", "TO_BOOL", "UNARY_NOT")  # each is the prefix of an instruction's name
-
 
 @isolating_check()
-def check_use(attempt: HandlerAttempt, pending: object, frame: FrameType) -> None:
-    """Stops if ``frame`` is testing or formatting a future or promise that it won't await."""
+def check_use(
+    attempt: HandlerAttempt, pending: object, frame: FrameType, checked: set[tuple[CodeType, int]]
+) -> None:
+    """Stops if ``frame`` is testing or formatting a future or promise that it won't await.
+
+    ``checked`` collects the places that have proved correct, so that a loop costs only one search.
+    """
     if isinstance(pending, asyncio.Future) and (
         pending.done() or has_callbacks(pending) or has_lost_race(pending)
     ):
         return
-    verb = _describe_use(frame.f_code, frame.f_lasti)
-    if verb and is_own_call(frame) and not holds_any(attempt, [pending], frame):
+    place = frame.f_code, frame.f_lasti
+    if place in checked or not ((verb := _describe_use(*place)) and is_own_call(frame)):
+        return
+    if may_await(attempt, pending, frame):
+        checked.add(place)
+    else:
         text = f"{find_user_code()} {verb} a pending result instead of its value. Add `await`"
         stop(attempt, MissingAwait(text))
 
@@ -43,4 +50,4 @@ def _describe_use(code: CodeType, offset: int) -> str:
     if name.startswith("FORMAT_"):
         return "formats"
     # In ``await (pending or charge())``, the operand is also the value of the expression.
-    return "tests" if name.startswith(_TESTS) and previous != "COPY" else ""
+    return "tests" if name.startswith(TESTS) and previous != "COPY" else ""
