@@ -15,6 +15,7 @@ from perdure.proto.frames import MessageType
 from perdure.sdk import strict_mode
 from perdure.sdk.mistakes import isolating_check, issue_warning, log_warning
 from perdure.sdk.runtime.asyncio_internals import add_mixin
+from perdure.sdk.runtime.call_origins import is_program_frame
 from perdure.sdk.runtime.handler_attempt import HandlerAttempt
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.unawaited import note_waiting
@@ -42,12 +43,14 @@ class SignalWaits:
     def count_read(self) -> dict[str, int]:
         """Returns how many signals of each name the next run shouldn't inherit.
 
-        The server drops the oldest ones, so only a name's last signals can be handed back.
+        The server drops the oldest ones, so only a name's last signals can be handed back. A signal
+        that has reached a task or ``gather`` counts as read, because code there may have used it.
         """
         counts = {**self._attempt.signals.consumed}
         for name, waits in self._unread.items():
             for each in reversed(waits):
-                if each.is_lost and each.number == counts[name]:
+                is_direct = getattr(each.holder, "signal", None) == name
+                if is_direct and not each.is_read and each.number == counts[name]:
                     counts[name] -= 1
         return {name: count for name, count in counts.items() if count}
 
@@ -176,7 +179,7 @@ class _ReadTracker(asyncio.Future[Any]):
         return super().result()
 
     def done(self) -> bool:
-        if is_users(sys._getframe(1).f_code.co_filename):
+        if is_program_frame(sys._getframe(1)):
             self.is_read = True
             note_waiting(self)
         return super().done()
