@@ -181,8 +181,7 @@ def _decode(
             if not is_same(declared, declared_by(handler)):
                 return signature.complete(read_former(signature, declared, payload))
         given = signature.decode(payload)
-        # One caller's item mustn't fail a whole batch.
-        if signature.checks and not (_has_begun(attempt) or is_batch(handler)):
+        if signature.checks and _is_new_call(handler, attempt):
             signature.check_constraints(given)
         return signature.complete(given)
     except TerminalError as failure:
@@ -238,6 +237,12 @@ def _choose_declaration(
     has_added = sent.count(",") > accepted.partition(":")[0].count(",")
     is_caught_up = has_added and names <= handler.signature.arguments.keys()
     return sent if is_caught_up or is_same(sent, declared_by(handler)) else accepted
+
+
+def _is_new_call(handler: "Handler[..., Any]", attempt: "HandlerAttempt") -> bool:
+    """Returns whether rejecting the input would fail only one caller, before any work is done."""
+    run = attempt.start.run
+    return not (_has_begun(attempt) or (run and run.continued_lsn) or is_batch(handler))
 
 
 def _has_begun(attempt: "HandlerAttempt") -> bool:

@@ -3,13 +3,19 @@
 They aren't part of its codec, which must still read the input of an invocation that has begun.
 """
 
+import re
 from collections.abc import Callable, Collection, Mapping
-from functools import cache
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Optional, Union, get_args, get_origin
 
-# pydantic, annotated-types and msgspec all use these names.
+_LIBRARIES = ("annotated_types", "msgspec", "pydantic")  # they all use the same names
 _NAMES = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern")
+# pydantic converts a limit to these types. Otherwise, ``Decimal("0.01")`` would be less than 0.01.
+_CONVERTING = (Decimal, date, datetime, float, time, timedelta)
 
 
 def make_check(annotated: Any) -> Callable[[Any], None] | None:
@@ -35,19 +41,48 @@ def _is_constrained(hint: Any) -> bool:
 
 def _find_limits(hint: Any) -> dict[str, Any]:
     metadata = get_args(hint)[1:] if get_origin(hint) is Annotated else ()
-    parts = [part for each in metadata for part in (each, *getattr(each, "metadata", ()))]
+    parts = [part for each in metadata for part in _find_parts(each)]
     limits = ((name, getattr(part, name, None)) for part in parts for name in _NAMES)
     return {name: limit for name, limit in limits if limit is not None}
 
 
+def _find_parts(metadata: Any) -> list[Any]:
+    """Returns an item of ``Annotated`` and its nested items, unless another library defines it."""
+    if not any(base.__module__.startswith(_LIBRARIES) for base in type(metadata).__mro__):
+        return []
+    return [metadata, *getattr(metadata, "metadata", ())]
+
+
+def _check_limits(limits: dict[str, Any], value: Any) -> Any:
+    kind = type(value) if type(value) in _CONVERTING else Any
+    for name, limit in limits.items():
+        if name != "pattern" or isinstance(value, str):
+            with suppress(TypeError):  # the limit is for another member, as in ``int | str``
+                _make_validator(str if name == "pattern" else kind, name, limit)(value)
+    return value
+
+
+@cache
+def _make_validator(kind: Any, name: str, limit: Any) -> Callable[[Any], Any]:
+    from pydantic import Field, TypeAdapter
+
+    try:
+        return TypeAdapter[Any](Annotated[kind, Field(**{name: limit})]).validate_python
+    except Exception:  # bulkhead: pydantic doesn't export the error for a pattern that it rejects
+        if not (name == "pattern" and isinstance(limit, str)):
+            raise
+    return _make_validator(kind, name, re.compile(limit))  # msgspec allows Python's full syntax
+
+
 def _keep_constraints(hint: Any) -> Any:
     """Returns a type that accepts any decoded value of ``hint`` that satisfies its constraints."""
-    from pydantic import Field
+    from pydantic import AfterValidator
 
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
         inner = _keep_constraints(parts[0])
-        return Optional[Annotated[inner, Field(**_find_limits(hint))]]  # noqa: UP045
+        check = AfterValidator(partial(_check_limits, _find_limits(hint)))
+        return Optional[Annotated[inner, check]]  # noqa: UP045
     if not _is_constrained(hint):
         return Any
     if origin in (Union, UnionType):
