@@ -174,7 +174,8 @@ class _EncodedPayloads(Payloads):
         except UndecodablePayload as error:
             refuse(error)
         except Exception as error:  # bulkhead: the codec is the program's code
-            if not self.covers_text:
+            # Unless the codec asks for a pause, an outage of its key service is simply retried.
+            if not getattr(self.codec, "full_coverage", False):
                 raise
             refuse(UndecodablePayload(f"the codec can't decode a payload: {name_error(error)}"))
 

@@ -22,9 +22,9 @@ class PayloadCodec(Protocol):
 
     The server stores what ``encode`` returns. Workers and clients must use the same codec.
 
-    A codec covers arguments, results, state, signals, promises, progress, errors and streams, and
-    any exception in ``decode`` pauses the invocation. With the attribute ``full_coverage = False``,
-    errors and streams stay in plain text, and such an exception is treated like any other.
+    A codec covers arguments, results, state, signals, promises, progress, errors and streams. With
+    the attribute ``full_coverage = False``, errors and streams stay in plain text. With
+    ``full_coverage = True``, any exception in ``decode`` pauses the invocation.
     """
 
     def encode(self, content: bytes) -> bytes:
