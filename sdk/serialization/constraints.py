@@ -54,11 +54,12 @@ def _find_parts(metadata: Any) -> list[Any]:
 
 
 def _check_limits(limits: dict[str, Any], value: Any) -> Any:
-    kind = type(value) if type(value) in _CONVERTING else Any
+    kind: Any = type(value) if type(value) in _CONVERTING else Any
     for name, limit in limits.items():
         if name != "pattern" or isinstance(value, str):
+            target: Any = str if name == "pattern" else kind
             with suppress(TypeError):  # the limit is for another member, as in ``int | str``
-                _make_validator(str if name == "pattern" else kind, name, limit)(value)
+                _make_validator(target, name, limit)(value)
     return value
 
 
