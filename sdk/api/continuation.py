@@ -1,8 +1,11 @@
 """Continue-as-new, which restarts a long-running handler with an empty journal."""
 
+import sys
+from asyncio import CancelledError
 from typing import Any, NoReturn
 
 from perdure.sdk.api.inputs import declared_by, encode_arguments
+from perdure.sdk.runtime.except_clauses import is_caught
 from perdure.sdk.runtime.handler_attempt import current
 from perdure.sdk.runtime.runs import ContinueAsNew
 from perdure.sdk.source_location import find_user_code
@@ -29,7 +32,10 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
     Raises:
         RuntimeError: The server is Restate's. The attempt is retried.
     """
-    attempt = current()
+    attempt, error = current(), sys.exception()
+    is_cancelled = isinstance(error, CancelledError) and attempt.cancellation.is_delivered
+    if error is not None and is_cancelled and not is_caught(error):
+        raise error  # passing it on to the next run would only repeat this
     handler = attempt.handler
     if attempt.definition is not None:
         handler = handler._definitions.choose_for_arguments(attempt.definition, args, kwargs)
