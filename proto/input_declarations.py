@@ -4,6 +4,8 @@ SENDER_HEADER = "x-perdure-sender-input"
 """The input declaration in the code of a caller, as ``NAMES:CHECKSUM``."""
 TYPED_CALLER_HEADER = "x-perdure-typed-caller"
 """Marks a call from Python, which expects the result to have the types that were returned."""
+CALLS, SENDS = "call", "send"
+"""The values of that header. A sender may never read the result, so its result is never refused."""
 NEEDS_NEW_CODE = 573
 """The error code of an attempt that should be retried as soon as new code is deployed."""
 

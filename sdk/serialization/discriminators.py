@@ -35,6 +35,9 @@ def discriminating_codec(hint: Any, annotated: Any, use: Use) -> Codec:
         tagged = codec_for(_keep_discriminators(annotated), use)
     except TypeError:  # pydantic can't apply it, for example to msgspec structs, so no tag counts
         return plain
+    if plain.record_details and tagged.record_details:
+        both = partial(_try_both, tagged.record_details, plain.record_details)
+        plain = plain._replace(record_details=both)
     return plain._replace(
         record=partial(_try_both, tagged.record, plain.record),
         decode=partial(_try_both, tagged.decode, plain.decode),

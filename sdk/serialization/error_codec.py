@@ -23,7 +23,7 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.json_text import split_object
-from perdure.sdk.serialization.untyped import encode_untyped
+from perdure.sdk.serialization.untyped import encode_without_zones
 
 _CLASS, _MODULE, _FIELDS = "perdure-error", "perdure-module", "perdure-fields"
 _ATTRIBUTES = "perdure-attributes"  # for errors that ``__init__`` couldn't rebuild from fields
@@ -126,7 +126,7 @@ def _encode(value: Any, hint: Any) -> bytes:
     try:
         return codec_for(hint, Use.FIELD).encode(value)
     except (TypeError, ValueError):  # the attribute doesn't have the annotated type
-        return encode_untyped([value])[1:-1]
+        return encode_without_zones([value])[1:-1]
 
 
 def _decode(content: bytes, hint: Any) -> Any:

@@ -54,7 +54,7 @@ def with_exact_types(codec: Codec, hint: Any, *, converts: bool) -> Codec:
 
 
 def with_time_zones(codec: Codec, hint: Any, make: Callable[[Any], Codec]) -> Codec:
-    """Returns a codec for arguments, which keeps the zones of declared datetimes.
+    """Returns a codec for arguments and promises, which keeps the zones of declared datetimes.
 
     Any caller can write a shape, so it has no other effect, and one that doesn't fit is just
     whitespace. ``record`` raises ``Untyped`` for a value that would lose its type. ``make`` returns
@@ -83,21 +83,41 @@ def with_time_zones(codec: Codec, hint: Any, make: Callable[[Any], Codec]) -> Co
         return content, decode(content)
 
     def decode(content: bytes) -> Any:
-        if SHAPE in content:
+        if is_list and SHAPE in content:
             with suppress(ValueError):
-                if is_list:
-                    return by_item().decode(content)
-                shape = load_json(split_shape(content)[1])
-                return restore(codec.decode(content), shape, place, restores_types=False)
-        return codec.decode(content)
+                return by_item().decode(content)
+        return decode_with_zones(codec, lambda: place, content)
 
     return codec._replace(record=record, decode=decode)
 
 
-def without_losses(codec: Codec, hint: Any) -> Codec:
-    """Returns a codec for plain JSON, whose ``record`` raises ``Untyped`` for a lost type."""
+def decode_with_zones(codec: Codec, find_place: Callable[[], Place], content: bytes) -> Any:
+    """Decodes a payload, and restores the zones of its declared datetimes if its shape fits."""
+    if SHAPE in content:
+        with suppress(ValueError):
+            shape = load_json(split_shape(content)[1])
+            return restore(codec.decode(content), shape, find_place(), restores_types=False)
+    return codec.decode(content)
+
+
+def add_zones(content: bytes, value: Any, decoded: Any, hint: Any) -> bytes:
+    """Adds a shape if a value has time zones, for a sender that doesn't know the declared type."""
+    found = Description(value, decoded, Place([hint]), restores_types=True)
+    return add_shape(content, _ENCODE(found.shape)) if found.has_zones else content
+
+
+def for_handler_results(codec: Codec, hint: Any, make: Callable[[Any], Codec]) -> Codec:
+    """Returns a codec whose ``record`` writes no shape, but raises ``Untyped`` for a lost type.
+
+    Its ``record_details`` is like that for an argument. See ``with_time_zones`` for ``make``.
+    """
     place = Place([hint])
-    if codec.is_frozen or not place.has_open_parts:
+    if codec.is_frozen:
+        return codec
+    if place.has_details or place.has_optional_fields:
+        detailed = with_time_zones(codec, hint, make)
+        codec = codec._replace(record_details=detailed.record, decode=detailed.decode)
+    if not place.has_open_parts:
         return codec
 
     def record(value: Any) -> tuple[bytes, Any]:

@@ -35,9 +35,17 @@ class Place:
     @cached_property
     def may_need_shape(self) -> bool:
         """True if decoding could lose a type, a time zone or a deque's ``maxlen``."""
-        return self.has_open_parts or any(
-            has_part(each, _has_details, _types_in) for each in self._hints
-        )
+        return self.has_open_parts or self.has_details
+
+    @cached_property
+    def has_details(self) -> bool:
+        """True if a declared part may have a time zone or a ``maxlen``."""
+        return any(has_part(each, _has_details, _types_in) for each in self._hints)
+
+    @cached_property
+    def has_optional_fields(self) -> bool:
+        """True if a part is a pydantic model whose fields may be unset."""
+        return any(has_part(each, _has_optional_fields, _types_in) for each in self._hints)
 
     @cached_property
     def has_open_keys(self) -> bool:
@@ -97,6 +105,11 @@ def _has_details(hint: Any) -> bool:
     # The names also cover pydantic's ``AwareDatetime`` and freezegun's ``FakeDatetime``.
     names = (str(getattr(each, "__name__", "")).lower() for each in members_of(hint))
     return any(name.endswith(("datetime", "deque")) for name in names)
+
+
+def _has_optional_fields(hint: Any) -> bool:
+    models = (each for each in members_of(hint) if hasattr(each, "__pydantic_extra__"))
+    return not all(field.is_required() for each in models for field in each.model_fields.values())
 
 
 def _is_mapping(hint: Any) -> bool:

@@ -68,12 +68,13 @@ class Description:
     Attributes:
         shape: Turns the decoded value back into the original, as far as possible.
         losses: What the shape can't restore.
+        has_zones: The shape names a time zone.
     """
 
     def __init__(self, was: Any, now: Any, place: Place, *, restores_types: bool) -> None:
         self.losses: list[Loss] = []
         self._restores_types = restores_types
-        self._is_in_set = False
+        self._is_in_set = self.has_zones = False
         self.shape = self._describe([was], [now], place)
 
     def _describe(self, was: Column, now: Column, place: Place) -> Any:
@@ -147,6 +148,7 @@ class Description:
                 "or a named ZoneInfo with `astimezone`"
             )
             self.losses.append(Loss(text, is_zone=True))
+        self.has_zones |= bool(zone)
         return DATETIME + (zone or "") if zone or is_text else None
 
     def _find_container_tag(self, was: Column, now: Column, place: Place) -> str:
