@@ -1,7 +1,7 @@
 """Stops a handler that connects, starts a process or changes a file between steps.
 
 An audit hook would slow down the whole process, and wouldn't see a connection that is already open.
-Datagrams are allowed, because they usually carry metrics.
+Datagrams are allowed, because they usually carry metrics. The handler's own threads count as well.
 """
 
 import builtins
@@ -18,9 +18,10 @@ from importlib import import_module
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from perdure.sdk.errors import AttemptOver, SideEffect
+from perdure.sdk.errors import AttemptOver, OutsideStep, SideEffect
 from perdure.sdk.runtime.call_origins import is_own_call, is_quiet, package_of
 from perdure.sdk.runtime.default_values import defaults_of
+from perdure.sdk.runtime.delegations import find_own_delegation, run_delegated, stop_from_thread
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.stand_ins import replace_function
 from perdure.sdk.runtime.stops import stop, stop_now
@@ -66,6 +67,19 @@ def check_effect(effect: str) -> None:
     # An inspection has a guard of its own, which blocks every side effect.
     if attempt is not None and attempt.observer is None and not is_quiet(sys._getframe(1)):
         stop(attempt, SideEffect(f"{attempt.loop.find_caller()} {effect}. {MOVE_TO_A_STEP}"))
+    elif (delegation := find_own_delegation()) and not is_quiet(sys._getframe(1)):
+        stop_from_thread(delegation, f"{effect}. {MOVE_TO_A_STEP}")
+
+
+def _works_for_handler() -> bool:
+    return isinstance(_get_running_loop(), DurableLoop) or find_own_delegation() is not None
+
+
+def _is_own_effect(caller: FrameType | None) -> bool:
+    """Like ``is_own_call``, but includes a job such as ``shutil.copy``, which has no such frame."""
+    if caller is None or caller.f_code is run_delegated.__code__:
+        return find_own_delegation() is not None
+    return is_own_call(caller)
 
 
 def _find_attempt() -> "HandlerAttempt | None":
@@ -78,7 +92,7 @@ def _guard_method(kind: type[Any], name: str, check: Callable[[Any], None]) -> N
 
     @wraps(original)
     def call(instance: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if isinstance(_get_running_loop(), DurableLoop):
+        if _works_for_handler():
             check(instance)
         return original(instance, *args, **kwargs)
 
@@ -89,7 +103,7 @@ def _check_connection(connection: socket.socket) -> None:
     if connection.type == socket.SOCK_STREAM:
         try:
             check_effect("opens a connection")
-        except AttemptOver:
+        except (AttemptOver, OutsideStep):
             connection.close()  # libraries close it only after an ``OSError``
             raise
 
@@ -99,11 +113,13 @@ def _check_send(connection: socket.socket) -> None:
 
     Refusing the first would lose the commit or the goodbye with which a ``with`` block ends.
     """
-    attempt = _find_attempt()
     # Event loops wake each other through a pair of sockets, and never block on them.
-    if attempt is None or attempt.is_over or not connection.getblocking():
+    if not connection.getblocking() or connection.type != socket.SOCK_STREAM:
         return
-    if connection.type != socket.SOCK_STREAM or is_quiet(sys._getframe(1)):
+    if (attempt := _find_attempt()) is None:  # another thread can't add a note
+        check_effect("uses an open connection")
+        return
+    if attempt.is_over or is_quiet(sys._getframe(1)):
         return
     journal, notes = attempt.journal, defaults_of(attempt)
     source = f"send {journal.last_command}"
@@ -130,13 +146,13 @@ def _run_command(original: Callable[..., Any], _: object, /, *args: Any, **kwarg
 def _open_file(
     original: Callable[..., Any], frame: FrameType | None, /, *args: Any, **kwargs: Any
 ) -> Any:
-    if isinstance(_get_running_loop(), DurableLoop):
+    if _works_for_handler():
         given = dict(zip(("file", "mode"), args, strict=False)) | kwargs
         path, mode = given.get("file"), str(given.get("mode", "r"))
         if isinstance(path, str | bytes | os.PathLike) and not _WRITING_MODES.isdisjoint(mode):
             while frame is not None and package_of(frame) in FILE_MODULES:
                 frame = frame.f_back
-            if is_own_call(frame) and not os.fsdecode(path).startswith("/dev/"):
+            if _is_own_effect(frame) and not os.fsdecode(path).startswith("/dev/"):
                 check_effect(f"opens {os.fsdecode(path)}")
     return original(*args, **kwargs)
 
@@ -144,11 +160,11 @@ def _open_file(
 def _remove_file(
     verb: str, original: Callable[..., Any], frame: FrameType | None, /, *args: Any, **kwargs: Any
 ) -> Any:
-    if isinstance(_get_running_loop(), DurableLoop):
+    if _works_for_handler():
         # ``tempfile`` removes only what the same attempt has created.
         while frame and (package := package_of(frame)) in FILE_MODULES and package != "tempfile":
             frame = frame.f_back
-        if is_own_call(frame):
+        if _is_own_effect(frame):
             path = args[0] if args else kwargs.get("path", kwargs.get("src"))
             _check_removal(f"{verb} {path}", path, kwargs.get("dir_fd", kwargs.get("src_dir_fd")))
     return original(*args, **kwargs)

@@ -2,7 +2,7 @@
 
 A ``ThreadPoolExecutor`` job inherits the context of the submitting step. Other threads may serve
 several steps through a queue, so they inherit nothing. We only record which step started each
-thread. Threads that work for a handler are recorded too, for ``unrecorded_steps``.
+thread. Threads that work for a handler are recorded too, in ``delegations``.
 
 Each attempt also tracks its unfinished jobs, in ``ThreadPoolExecutor`` and in anyio's pool.
 """
@@ -17,12 +17,12 @@ from typing import Any, cast
 from weakref import ref
 
 from perdure.sdk.mistakes import log_warning
+from perdure.sdk.runtime.delegations import delegations, find_delegation, run_delegated
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.logs import invocation_id
 from perdure.sdk.runtime.stdlib_patches import Job, job_observers, job_wrappers, thread_observers
 from perdure.sdk.runtime.stream_address import step_pieces
 from perdure.sdk.steps.current_step import find_starter, running_step, stand_in, starters
-from perdure.sdk.steps.unrecorded_steps import delegations, find_delegation, run_delegated
 
 # The program's own variables are left out: they may hold connections that belong to one thread.
 _INHERITED: tuple[ContextVar[Any], ...] = (

@@ -4,46 +4,10 @@ Only the handler's own thread can add to the journal. In any other thread, a ste
 function, and therefore runs again in every replay.
 """
 
-import asyncio
-import threading
-from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary, ref
-
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep, SideEffect
-from perdure.sdk.runtime.loop import DurableLoop
-from perdure.sdk.runtime.stdlib_patches import Job
-from perdure.sdk.source_location import find_user_code
+from perdure.sdk.runtime.delegations import find_delegation
 from perdure.sdk.steps.current_step import running_step, stand_in
-
-
-class Delegation(NamedTuple):
-    """A handler's use of another thread."""
-
-    loop: "ref[DurableLoop]"
-    location: str  # the line that started the thread or submitted the job
-
-
-delegations: "WeakKeyDictionary[Any, Delegation]" = WeakKeyDictionary()
-"""The threads that are working for a handler."""
-
-
-def find_delegation() -> Delegation | None:
-    """Returns what a new thread or job inherits, or None unless the caller works for a handler."""
-    loop = asyncio._get_running_loop()
-    if isinstance(loop, DurableLoop):
-        return Delegation(ref(loop), find_user_code())
-    return delegations.get(threading.current_thread()) if delegations else None
-
-
-def run_delegated(delegation: Delegation, job: Job, /, *args: Any, **kwargs: Any) -> Any:
-    """Runs a handler's job in a pool's thread, which may serve other callers afterwards."""
-    thread = threading.current_thread()
-    delegations[thread] = delegation
-    try:
-        return job(*args, **kwargs)
-    finally:
-        del delegations[thread]
 
 
 def check_not_delegated(step: str, *, is_at_most_once: bool) -> None:

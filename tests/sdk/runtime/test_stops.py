@@ -12,9 +12,11 @@ import shutil
 import socket
 import sqlite3
 import subprocess
+import threading
 import time
 import uuid
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -312,6 +314,91 @@ def test_side_effect_stops_the_handler_first(durable, tmp_path, listener, name):
 
     assert_stops(Program(durable, body).run, r"test_stops.py:\d+ in .* into a function .*PY0003")
     assert not path.exists() and done == []
+
+
+def in_pool(job, *args):
+    with ThreadPoolExecutor(1) as pool, suppress(Exception):
+        return pool.submit(job, *args).result()
+
+
+def in_thread(job, *args):
+    def quietly():
+        with suppress(Exception):
+            job(*args)
+
+    (thread := threading.Thread(target=quietly)).start()
+    thread.join()
+
+
+@pytest.fixture
+def production(mode):
+    """Development refuses the thread itself."""
+    with guard.paused() if mode != "production" else nullcontext():
+        yield
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("name", ["pathlib", "process", "lookup"])
+@pytest.mark.parametrize("delegate", [in_pool, in_thread])
+def test_side_effect_in_a_thread_stops_the_handler_first(
+    durable, production, tmp_path, listener, delegate, name, is_async
+):
+    path, shop = tmp_path / "file", Service("Shop", elsewhere=True)
+
+    def buy():
+        if not done:
+            delegate(EFFECTS[name], path, listener.getsockname())
+            return do("fallback")
+        return do("fixed")
+
+    async def buy_async():
+        return await buy()
+
+    declared = shop.handler(name="buy")(buy_async if is_async else lambda: sync.wait(buy()))
+    durable.serve(shop)
+    assert_stops(
+        run := durable.start(declared), r"test_stops.py:\d+ in in_.* uses a thread.*PY0003"
+    )
+    done.append("deploy")
+    durable.client.invocation(declared, run.id).resume()
+    assert (run.result, done, path.exists()) == (None, ["deploy", "fixed"], False)
+
+
+def test_job_may_be_a_function_of_the_standard_library(durable, production, tmp_path):
+    async def body():
+        in_pool((tmp_path / "file").write_text, "")
+
+    assert_stops(Program(durable, body).run, "uses a thread that opens .*PY0003")
+
+
+def test_computation_and_logging_may_use_threads(durable, production, tmp_path):
+    class Shipper(logging.Handler):
+        def emit(self, record):
+            in_pool((tmp_path / "log").write_text, record.msg)
+
+    (log := logging.Logger("shipped")).addHandler(Shipper())
+
+    async def body():
+        log.warning("paid")
+        return in_pool(sum, [1, 2])
+
+    assert (Program(durable, body).run.result, (tmp_path / "log").read_text()) == (3, "paid")
+
+
+def test_thread_that_the_journal_is_past_is_not_refused(durable, production, tmp_path):
+    async def before():
+        await do("first")
+        await perdure.signal("go", int)
+
+    async def after():
+        in_pool((tmp_path / "file").write_text, "")
+        await before()
+
+    program = Program(durable, before, replay="never")
+    durable.advance(days=1)
+    program.body = after
+    program.run.signal("go", 1)
+    assert program.run.result is None
 
 
 REMOVALS = {
