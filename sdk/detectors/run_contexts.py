@@ -7,13 +7,13 @@ and records count, and only if the handler can still read them.
 
 import sys
 
+from perdure.sdk.detectors.held_values import holds_any
 from perdure.sdk.detectors.lost_changes import observe_turns
 from perdure.sdk.detectors.object_graph import Part, is_reachable, take_snapshot
 from perdure.sdk.errors import ChangedCopy
 from perdure.sdk.mistakes import isolating_check
 from perdure.sdk.runtime.handler_attempt import running_handler_attempt
 from perdure.sdk.runtime.stops import stop_now
-from perdure.sdk.steps.changed_arguments import Change
 
 
 class ContextGuard:
@@ -74,4 +74,4 @@ class ContextGuard:
         # An object that outlives the handler keeps its changes. The handler may import it locally.
         modules = {type(each.value).__module__ for each in self._parts.values()}
         is_global = is_reachable(part.value, [handler, *map(sys.modules.get, modules)])
-        return not is_global and Change("", [part.value]).matters_to(attempt)
+        return not is_global and holds_any(attempt, [part.value])
