@@ -76,6 +76,18 @@ def test_admin_errors_are_json(
     assert response.json()["restate_code"]
 
 
+@pytest.mark.differs("private-after-deploy")
+def test_private_service_stays_private_after_deploy(server: Server, deploy: Deploy) -> None:
+    name = unique_name("Internal")
+    discovery = manifest([service(name, "go")])
+    deploy(discovery, {})
+    assert server.admin.send_json("PATCH", f"/services/{name}", {"public": False}).status == 200
+    deploy(discovery, {f"{name}/go": finish})
+
+    assert server.admin.service(name)["public"] is False
+    assert server.ingress.call(name, "go", "x").status == 400
+
+
 @pytest.mark.parametrize("operation", ["attach", "output", "lookup"])
 @pytest.mark.parametrize("body", [b"", b"{", b"{}", b"[]", b'{"target":"invocation"}'])
 def test_malformed_invocation_target_returns_400(
