@@ -29,7 +29,7 @@ from perdure.node.sources.interface import SourceRecord
 from perdure.node.sources.outbox_records import UNREADABLE_HEADERS, read_send
 from perdure.proto.input_declarations import SENDER_HEADER, is_same
 from perdure.proto.outbox import RESERVED_PREFIXES, SendOptions
-from perdure.proto.withheld_headers import withhold
+from perdure.proto.withheld_headers import WITHHELD_HEADER, read_withheld, withhold
 from perdure.proto.workflow_keys import describe_empty_key
 
 # Larger records are parked without their value, provided that the source retains a copy.
@@ -213,7 +213,7 @@ class RecordCalls:
 
 @lru_cache(maxsize=256)
 def _is_reserved(header: str) -> bool:
-    return header.lower().startswith(RESERVED_PREFIXES)
+    return header != WITHHELD_HEADER and header.lower().startswith(RESERVED_PREFIXES)
 
 
 def _check_send(callee: Callee, options: SendOptions) -> None:
@@ -268,12 +268,13 @@ def read_key(key: bytes | None) -> str:
 
 
 def park(
-    record: SourceRecord, reason: str, now_ms: int, *, is_kept: bool = True
+    record: SourceRecord, route: Route, reason: str, now_ms: int, *, is_kept: bool = True
 ) -> ParkedRecord | None:
     """Converts a source record to a parked record, noting why no call could be made.
 
-    If the source retains the original (``is_kept``), a large record is parked without its value and
-    headers. Otherwise, nothing may be omitted, so this returns None for an oversized record.
+    It omits the same credentials as a call to ``route``. If the source retains the original
+    (``is_kept``), a large record is parked without its value and headers. Otherwise, this returns
+    None for an oversized record.
     """
     size = len(record.key or b"") + len(record.value or b"")
     size += sum(len(name) + len(text) for name, text in record.headers)
@@ -282,15 +283,23 @@ def park(
     if is_kept and size > SOURCE_PARKED_BYTES_MAX:
         key = (record.key or b"")[:KEY_BYTES_MAX]
         return ParkedRecord(record.id, reason, now_ms, key, None, (), is_cut=True)
-    return ParkedRecord(record.id, reason, now_ms, record.key, record.value, record.headers)
+    headers = tuple(withhold(record.headers, route.withheld_headers))
+    return ParkedRecord(record.id, reason, now_ms, record.key, record.value, headers)
 
 
-def unpark(row: ParkedRecord) -> SourceRecord:
-    """Converts a parked record back to a source record.
+def unpark(row: ParkedRecord, route: Route) -> SourceRecord:
+    """Converts a parked record back to a source record, for a call to ``route``.
 
     Raises:
         ValueError: The record's headers are lost, so it might run for the wrong tenant.
     """
     if row.reason.startswith(UNREADABLE_HEADERS):
         raise ValueError("the row was parked without its headers: send the call again")
+    for name in sorted(read_withheld(dict(row.headers).get(WITHHELD_HEADER, ""))):
+        # Without the header, the calls of different users would share a unique key or a batch.
+        if any(f"{{header:{name}}}" in text.lower() for text in route.handler.metadata.values()):
+            raise ValueError(
+                f"the handler's options use the {name} header, which wasn't recorded: send the "
+                "call again"
+            )
     return SourceRecord(row.id, row.key, row.value, row.headers, row.parked_at_ms)

@@ -12,6 +12,7 @@ from perdure.proto.outbox import (
     decode_headers,
     is_option_header,
 )
+from perdure.proto.withheld_headers import WITHHELD_HEADER
 
 UNREADABLE_HEADERS = "its headers can't be read"
 """The start of the reason for a row that was parked without its headers, in any release."""
@@ -66,7 +67,7 @@ def read_send(record: SourceRecord) -> tuple[SourceRecord, SendOptions]:
                 options = msgspec.json.decode(text, type=SendOptions)
             elif is_option_header(name.lower()):
                 headers.append((name.lower(), text))
-            elif not name.lower().startswith(RESERVED_PREFIXES):
+            elif name == WITHHELD_HEADER or not name.lower().startswith(RESERVED_PREFIXES):
                 headers.append((name, text))
         if options.is_base64:
             value = msgspec.json.decode(value or b"", type=bytes)

@@ -242,7 +242,7 @@ class PartitionConsumer:
                 calls.append(self._calls.make(callee, record, era if is_sample else None))
             except ValueError as error:
                 is_kept = self._client.keeps_records
-                row = park(record, str(error), now_ms, is_kept=is_kept)
+                row = park(record, callee.route, str(error), now_ms, is_kept=is_kept)
                 if row is None or not self._options.parks:
                     await self._stop_at(index, record, str(error))
                 else:

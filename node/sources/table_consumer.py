@@ -179,8 +179,9 @@ class TableConsumer(OutboxConsumer):
         delivered: list[Row] = []
         call_counts, ended_lanes = Counter[str](), set[str]()
         for name, row in rows:
-            if self._route(name) is None:  # it was unregistered during the query
+            if (route := self._route(name)) is None:  # it was unregistered during the query
                 ended_lanes.add(self._lanes[name])
+                continue
             if self._lanes[name] in ended_lanes:
                 continue
             record = with_handler(read_row(row), name)
@@ -188,7 +189,7 @@ class TableConsumer(OutboxConsumer):
                 calls.append(self._make_call(name, record, call_counts[name]))
                 call_counts[name] += 1
             except ValueError as error:
-                kept = park(record, str(error), self._ports.clock.now_ms(), is_kept=False)
+                kept = park(record, route, str(error), self._ports.clock.now_ms(), is_kept=False)
                 is_full = self._row().parked_count + len(parked) >= SOURCE_PARKED_MAX
                 if kept is None or is_full or not self._options.parks:
                     note = f", and {SOURCE_PARKED_MAX} rows are already parked" if is_full else ""

@@ -366,7 +366,7 @@ async def retry_parked(context: Context, request: Request) -> Released:
             if record.is_cut:
                 raise ValueError("the record was too large to store: seek to read it again")
             target = callee or find_record_callee(context.registry.catalogue, record.id)
-            records.append((number, calls.make(target, unpark(record), None)))
+            records.append((number, calls.make(target, unpark(record, target.route), None)))
         except ValueError as error:
             rejected.append(RejectedRecord(number, str(error)))
     return await _release(context, request, records, rejected)

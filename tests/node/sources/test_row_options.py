@@ -14,6 +14,9 @@ from perdure.node.sources.outbox_records import Row, read_row
 from perdure.proto import service_pb2 as pb
 from perdure.proto.outbox import SendOptions, encode_headers
 
+ROUTE = msgspec.structs.replace(
+    find_callee(make_catalogue(), "Worker", "go").route, withheld_headers=frozenset({"cookie"})
+)
 ALLOWED = {
     "X-Perdure-Context-Tenant": "acme",
     "x-perdure-labels": "order=7",
@@ -72,6 +75,24 @@ def test_credentials_are_withheld(source):
     assert headers_of(call) == {"restate.subscription.id": "sub_1", "x-perdure-withheld": "cookie"}
 
 
+@pytest.mark.parametrize("source", ["postgres://main/perdure_outbox", "kafka://main/orders"])
+def test_credentials_are_withheld_from_a_parked_record(source):
+    record = record_of({"Cookie": "secret", "authorization": "recorded"})
+    parked = park(record, ROUTE, "invalid", 1)
+    assert "secret" not in repr(parked)
+    retried = make(unpark(parked, ROUTE), source, ROUTE.withheld_headers)
+    assert headers_of(retried) == headers_of(make(record, source, ROUTE.withheld_headers))
+
+
+def test_parked_record_is_not_retried_without_a_credential_that_its_key_needs():
+    metadata = {"perdure.unique": "join:{header:Cookie}"}
+    handler = msgspec.structs.replace(ROUTE.handler, metadata=metadata)
+    route = msgspec.structs.replace(ROUTE, handler=handler)
+    assert unpark(park(record_of({}), route, "invalid", 1), route)
+    with pytest.raises(ValueError, match="cookie header"):
+        unpark(park(record_of({"cookie": "a=1"}), route, "invalid", 1), route)
+
+
 def test_kafka_records_have_no_options():
     plain, source = record_of({}), "kafka://main/orders"
     record = msgspec.structs.replace(plain, headers=tuple((ALLOWED | FORGED).items()))
@@ -80,7 +101,7 @@ def test_kafka_records_have_no_options():
 
 def test_options_survive_parking():
     record = record_of(STORED, created_us=0)
-    call = make(unpark(park(record, record.problem, 9000, is_kept=False)))
+    call = make(unpark(park(record, ROUTE, record.problem, 9000, is_kept=False), ROUTE))
     assert call == make(record_of(STORED))
     assert (call.execute_at_ms, call.deadline_ms, call.idempotency_key) == (1060, 1065, "k")
     assert (call.flow.scope, call.flow.limit_key) == ("acme", "mail")
@@ -121,4 +142,4 @@ def test_earlier_releases_can_only_read_rows_without_options():
 def test_row_is_never_retried_without_its_headers():
     record = record_of('{"x-perdure-context-tenant": "acme", "size": 1e999}')
     with pytest.raises(ValueError, match="without its headers"):
-        unpark(park(record, record.problem, 1))
+        unpark(park(record, ROUTE, record.problem, 1), ROUTE)
