@@ -25,6 +25,7 @@ from perdure.sdk.runtime.lookups import note_reading
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
+from perdure.sdk.runtime.timers import WakeUpTime
 from perdure.sdk.runtime.unawaited import guard_future, guard_value
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
@@ -268,7 +269,8 @@ async def sleep_until(moment: datetime) -> None:
     """
     if moment.tzinfo is None:
         raise ValueError("moment has no time zone: use datetime.now(UTC) or another zone")
-    await asyncio.sleep((moment - now()).total_seconds())
+    wake_up = WakeUpTime(round(moment.timestamp() * 1000))
+    await asyncio.sleep((moment - now()).total_seconds(), wake_up)
 
 
 def rng() -> Random:

@@ -27,6 +27,12 @@ LONG_TIMER_MS = 60_000
 _Call = tuple[Callable[..., object], tuple[Any, ...], asyncio.AbstractEventLoop, Context | None]
 
 
+class WakeUpTime(msgspec.Struct, frozen=True):
+    """Passed as the ``result`` of ``asyncio.sleep``, this ties its timer to a wall-clock time."""
+
+    at_ms: int
+
+
 class Timers(msgspec.Struct):
     """The timers of one attempt that have neither fired nor been cancelled."""
 
@@ -42,9 +48,13 @@ class Timers(msgspec.Struct):
         attempt.check_open()
         completion = attempt.journal.next_completion()
         due_ms = attempt.clock.now_ms() + round(delay_s * 1000)
+        _, args, _, _ = call
+        if is_absolute := bool(args) and type(args[-1]) is WakeUpTime:
+            due_ms = args[-1].at_ms
         is_distinct = when in self.due_times
         self.due_times.add(when)
-        recorded = attempt.journal.add(commands.sleep(completion, due_ms, is_distinct=is_distinct))
+        sleep = commands.sleep(completion, due_ms, is_absolute=is_absolute, is_distinct=is_distinct)
+        recorded = attempt.journal.add(sleep)
         if is_distinct and commands.is_distinct_sleep(recorded):
             timer: asyncio.TimerHandle = _DistinctTimer(completion, when, call)
         else:

@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 from collections import Counter
 from contextlib import closing, suppress
+from datetime import timedelta
 
 import pytest
 from tests.embed.admin_requests import admin
@@ -18,6 +19,8 @@ from perdure import (
     create_step_table,
     current_step,
     handler,
+    now,
+    sleep_until,
     state,
     step,
     sync,
@@ -257,6 +260,14 @@ async def timed() -> None:
             await do("mail")
     except TimeoutError:
         raise TerminalError("too slow") from None
+
+
+async def until_tomorrow() -> None:
+    await asyncio.gather(sleep_until(now() + timedelta(days=1)), plain())
+
+
+async def for_a_day() -> None:
+    await asyncio.gather(asyncio.sleep(timedelta(days=1).total_seconds()), plain())
 
 
 async def timed_call() -> None:
@@ -575,6 +586,17 @@ def test_timeout_restarts_and_deadline_is_dropped(durable, target, way, status):
     stalls.add("mail")
     fail(durable, target, way)
     check_finished(durable, recover(durable, status=status), callees=way == "urgent_call")
+
+
+@pytest.mark.parametrize(("way", "is_on_time"), [("until_tomorrow", True), ("for_a_day", False)])
+def test_failure_does_not_postpone_sleep_until(durable, way, is_on_time):
+    fail(durable, order, way)
+    durable.advance(hours=12)
+    assert recover(durable).done == 1
+    durable.advance(hours=11)
+    assert not statuses(durable)["succeeded"]
+    durable.advance(hours=1)
+    assert statuses(durable)["succeeded"] == is_on_time
 
 
 @pytest.mark.parametrize(("way", "callee"), [("object_call", "bill"), ("workflow", "run")])
