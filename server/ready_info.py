@@ -30,7 +30,8 @@ class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
     records_replayed: int
     # The settings that were fixed when the data was created, by configuration key.
     fixed_settings: dict[str, str] = {}
-    # Where processes on this machine reach the admin API. `admin_url` is the advertised URL.
+    # Where this user's processes reach the admin API: the node's socket as `unix:PATH`, if it has
+    # one. `admin_url` is the advertised URL.
     local_admin_url: str = ""
 
 
@@ -47,7 +48,7 @@ def report_ready(
     Also warns if a port is exposed without authentication, or if the write-ahead log ended in an
     incomplete write.
     """
-    boot, urls = runtime.boot_statistics, listeners.urls
+    boot, urls, socket = runtime.boot_statistics, listeners.urls, listeners.socket_path()
     info = ReadyInfo(
         ingress_url=urls[Listener.INGRESS],
         admin_url=urls[Listener.ADMIN],
@@ -56,7 +57,7 @@ def report_ready(
         started_in_ms=took_ms,
         records_replayed=boot.records_replayed,
         fixed_settings=fixed_settings,
-        local_admin_url=listeners.addresses.local_admin,
+        local_admin_url=f"unix:{socket}" if socket else listeners.addresses.local_admin,
     )
     log.info(
         "node.started",

@@ -5,11 +5,12 @@ the server is ready, the tables exist and the handlers are registered. It then c
 subscriptions, and exits.
 """
 
+import asyncio
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 from urllib.parse import urlencode
 
@@ -22,9 +23,12 @@ from perdure.core.processes.own_server import ServerAddresses, set_own_server
 from perdure.core.processes.ready_pipe import open_ready_pipe, read_ready
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
+from perdure.sdk.serving.server_route import refusal
+from perdure.web.upgrade import send_alone, socket_path
 
 _SERVER_RETRY_S, _DATABASE_RETRY_S = 0.2, 1.0
-_MISSING, _EXISTS = 404, 409
+_REQUEST_TIMEOUT_S = 60.0  # the server connects to the database before it responds
+_FAILED, _MISSING, _EXISTS, _UNAVAILABLE = 300, 404, 409, 503
 _JSON = {"content-type": "application/json"}
 
 
@@ -51,6 +55,25 @@ class _Wanted(msgspec.Struct, frozen=True):
     outboxes: list[Outbox]
 
 
+class _SocketClient(msgspec.Struct, frozen=True):
+    """Sends admin requests through a node's Unix socket, which needs no API key."""
+
+    url: str
+
+    def request(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> bytes:
+        fields = [(name.encode(), text.encode()) for name, text in headers.items()]
+        sending = send_alone(self.url, method, path, fields, body)
+        try:
+            answer = asyncio.run(asyncio.wait_for(sending, _REQUEST_TIMEOUT_S))
+        except OSError as error:
+            raise Unreachable(str(error)) from error
+        if answer.status == _UNAVAILABLE:
+            raise Unreachable(str(refusal(answer)))
+        if answer.status >= _FAILED:
+            raise TerminalError(str(refusal(answer)), code=answer.status)
+        return answer.body
+
+
 def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
     """Starts a background process that subscribes the server to the given outboxes.
 
@@ -74,7 +97,7 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
     """
     service, sink = outbox.handler.partition("/")[0], f"service://{outbox.handler}"
     wanted = {"source": f"postgres://{outbox.name}/{schema}.{outbox.table}", "sink": sink}
-    with SyncClient(outbox.admin_url, token=outbox.token, **_find_tls_files(outbox)) as admin:
+    with _connect(outbox) as admin:
         try:
             admin.request("GET", f"/services/{service}", b"", {})
             database = msgspec.json.encode({"properties": outbox.properties})
@@ -92,6 +115,12 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
     return True
 
 
+def _connect(outbox: Outbox) -> AbstractContextManager[SyncClient | _SocketClient]:
+    if socket_path(outbox.admin_url) is not None:
+        return nullcontext(_SocketClient(outbox.admin_url))
+    return SyncClient(outbox.admin_url, token=outbox.token, **_find_tls_files(outbox))
+
+
 def _find_tls_files(outbox: Outbox) -> dict[str, Any]:
     """Returns the TLS options of the backend that an outbox belongs to."""
     from perdure.django.backend import find_outboxes  # Django is imported only after the fork
@@ -102,7 +131,7 @@ def _find_tls_files(outbox: Outbox) -> dict[str, Any]:
     return {}
 
 
-def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
+def _unsubscribe(admin: SyncClient | _SocketClient, source: str, sink: str) -> None:
     """Deletes all subscriptions from ``source`` to ``sink``.
 
     This is used to remove those that release 0.5.0 created with an unqualified table name.
@@ -155,8 +184,11 @@ def _subscribe_all(wanted: _Wanted) -> None:
 
     if not (own_url := read_ready(wanted.ready_pipe)):
         return
-    set_own_server(ServerAddresses(local_admin=own_url))  # so that the backends agree
-    outboxes = [replace(each, admin_url=each.admin_url or own_url) for each in wanted.outboxes]
+    if socket_path(own_url) is not None:  # a backend's token may not be allowed to subscribe
+        outboxes = [replace(each, admin_url=own_url) for each in wanted.outboxes]
+    else:  # `perdure dev` has no socket
+        set_own_server(ServerAddresses(local_admin=own_url))  # so that the backends agree
+        outboxes = [replace(each, admin_url=each.admin_url or own_url) for each in wanted.outboxes]
     for outbox in (*outboxes, *(replace(each, handler=HANDLER) for each in outboxes)):
         _subscribe_when_ready(outbox, wanted.server)
 

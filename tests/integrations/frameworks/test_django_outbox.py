@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -161,6 +162,22 @@ def test_outbox_uses_the_server_that_it_was_started_with(
     without_urls.manage("shell", "-c", SEND)
     with without_urls.serving(*command, *without_urls.addresses):
         assert wait_for(lambda: without_urls.numbers("runs")) == [42]
+
+
+@pytest.mark.long
+def test_outbox_is_subscribed_without_an_admin_key(without_urls: Project) -> None:
+    project = without_urls
+    command = ("up", "--processes=1", *project.addresses)
+    admin_url = f"http://{project.addresses[1].partition('=')[2]}"
+    project.environment["TEST_OPTIONS"] = json.dumps({"outbox": False})
+    with project.serving(*command):
+        wait_for(lambda: [*project.folder.glob("perdure-data/*/admin.sock")])
+        created = project.manage("perdure", "auth", "create", "mysite", "--role=operator")
+    token = re.findall(r"pdk_[\w-]+", created)[0]
+    project.environment["TEST_OPTIONS"] = json.dumps({"admin_url": admin_url, "token": token})
+    project.manage("shell", "-c", SEND)
+    with project.serving(*command):
+        assert wait_for(lambda: project.numbers("runs")) == [42]
 
 
 @pytest.mark.long
