@@ -1,5 +1,6 @@
 """Programs that commands load, wherever their files lie, and those that they can't load."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -126,6 +127,33 @@ subprocess.run([sys.executable, "-c", "import taxes"])
     command, environment = [sys.executable, "-uPc", code], os.environ | {"PYTHONPATH": python_path}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert done.stdout.split() == ["old", "old", "new"], done.stderr
+
+
+def test_program_may_use_the_running_loop_and_its_own_at_import(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = """
+from asyncio import get_running_loop, run, sleep
+before = get_running_loop()
+tools = run(sleep(0, "tools"))
+after = get_running_loop()
+"""
+    (tmp_path / "looping_shop.py").write_text(source + _SERVICE)
+    monkeypatch.chdir(tmp_path)
+
+    async def main() -> None:
+        original, task = asyncio.run, asyncio.current_task()
+        load_for_command("looping_shop.py")
+        module = sys.modules["looping_shop"]
+        assert module.tools == "tools"
+        assert module.before is module.after is asyncio.get_running_loop()
+        assert (asyncio.run, asyncio.current_task()) == (original, task)
+        late = asyncio.sleep(0)
+        with pytest.raises(RuntimeError, match="running event loop"):
+            module.run(late)
+        await late
+
+    asyncio.run(main())
 
 
 @pytest.mark.slow
