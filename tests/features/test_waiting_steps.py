@@ -184,9 +184,12 @@ def test_fixture_stops_retrying_an_endless_step_in_a_pool(durable):
         _ = durable.run(retry_in_pool).result
 
 
-def test_options_for_an_existing_step_are_rejected():
-    with pytest.raises(TypeError, match=r"passes retry to.*slow\.using\("):
-        step(slow, retry=Retry(tries=1))
+def test_existing_step_takes_only_another_retry_and_timeout():
+    declared = slow.options
+    changed = step(slow, retry=Retry(tries=1), timeout=7).options
+    assert (changed.retry, changed.timeout, slow.options) == (Retry(tries=1), 7, declared)
+    with pytest.raises(TypeError, match=r"passes name to.*slow is already a step"):
+        step(slow, name="other")
     assert step(transfer, name="transfer").options == transfer.options
 
 

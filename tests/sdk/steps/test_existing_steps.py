@@ -18,6 +18,6 @@ def test_replay_gets_past_ignored_options(durable):
     durable.serve(service, replay="each")
     run = durable.start(ship)
     durable.advance(seconds=1)
-    options["timeout"] = 10
+    options["name"] = "wrap"
     run.signal("collected", True)
     assert run.result
