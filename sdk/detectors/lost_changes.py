@@ -35,7 +35,7 @@ def watch_changes(result: object, name: str, function: Any, values: Iterable[Any
     loop = result.durable_loop
     if (attempt := loop.attempt) is None or attempt.handler is None or not attempt.runs_steps:
         return
-    handler = (attempt.definition or attempt.handler).function
+    handler = find_handler_function(attempt)
     values = (getattr(function, "__self__", None), *values, *_find_captured(function, handler))
     shared = [each for each in values if type(each) not in ATOMS]
     if shared:
@@ -47,8 +47,13 @@ def observe_turns(attempt: HandlerAttempt) -> "_Comparison":
     """Returns the observer of an attempt's turns, which is created on first use."""
     loop = attempt.loop
     if not isinstance(loop.turn_observer, _Comparison):
-        loop.turn_observer = _Comparison((attempt.definition or attempt.handler).function)
+        loop.turn_observer = _Comparison(find_handler_function(attempt))
     return loop.turn_observer
+
+
+def find_handler_function(attempt: HandlerAttempt) -> object:
+    """Returns the function that an attempt runs, or None if it has no declaration."""
+    return getattr(attempt.definition or attempt.handler, "function", None)
 
 
 class _WatchedStep(NamedTuple):

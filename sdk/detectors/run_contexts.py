@@ -8,7 +8,7 @@ and records count, and only if the handler can still read them.
 import sys
 
 from perdure.sdk.detectors.held_values import holds_any
-from perdure.sdk.detectors.lost_changes import observe_turns
+from perdure.sdk.detectors.lost_changes import find_handler_function, observe_turns
 from perdure.sdk.detectors.object_graph import Part, is_reachable, take_snapshot
 from perdure.sdk.errors import ChangedCopy
 from perdure.sdk.mistakes import isolating_check
@@ -70,7 +70,7 @@ class ContextGuard:
         if self._is_stored:
             return True
         attempt = self._attempt
-        handler = (attempt.definition or attempt.handler).function
+        handler = find_handler_function(attempt)
         # An object that outlives the handler keeps its changes. The handler may import it locally.
         modules = {type(each.value).__module__ for each in self._parts.values()}
         is_global = is_reachable(part.value, [handler, *map(sys.modules.get, modules)])
