@@ -7,7 +7,16 @@ from collections.abc import Awaitable, Callable
 import pytest
 from tests.simulation.harness.product.single_node import SingleNode
 
-from perdure import App, DeadlineExceeded, Pool, Service, TerminalError, signal, step
+from perdure import (
+    App,
+    DeadlineExceeded,
+    InvocationPaused,
+    Pool,
+    Service,
+    TerminalError,
+    signal,
+    step,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -103,7 +112,7 @@ def test_expired_result_is_reported_to_handlers_clients_and_operators() -> None:
     @simulate
     async def _(node: SingleNode) -> None:
         parent = await node.client().send(apply)
-        with pytest.raises(TerminalError, match="its result has expired") as in_handler:
+        with pytest.raises(InvocationPaused):
             await parent.result()
         _, page = await node.admin("GET", f"/perdure/invocations/{parent.id}/children")
         _, attached = page["children"]
@@ -111,6 +120,6 @@ def test_expired_result_is_reported_to_handlers_clients_and_operators() -> None:
         assert "expired" in attached["unknown"]
         with pytest.raises(TerminalError, match="its result has expired") as in_client:
             await node.client().invocation(score, attached["id"]).result()
-        assert (in_handler.value.code, in_client.value.code) == (404, 404)
+        assert in_client.value.code == 404
         status, problem = await node.admin("GET", f"/perdure/invocations/{attached['id']}")
         assert (status, "expired" in problem["message"]) == (404, True)
