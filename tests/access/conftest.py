@@ -36,7 +36,7 @@ def access_file() -> str:
     return "\n".join(lines)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def closed_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
     """A node with closed ports, on which the services of the admin API's tests are registered."""
     folder = tmp_path_factory.mktemp("closed")
