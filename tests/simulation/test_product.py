@@ -30,7 +30,7 @@ from tests.simulation.harness.seeds import batches, chosen, repeatable
 from tools.repository import ROOT
 
 _BATCH_SEEDS = 10
-_COVERED_SEEDS = range(300)
+_COVERED_SEEDS = range(360)
 _CASES_MIN = 10
 
 

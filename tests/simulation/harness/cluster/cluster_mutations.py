@@ -132,7 +132,7 @@ MUTATIONS = (
     Mutation(
         "a paused leader doesn't confirm its leadership",
         ((Fence, "is_fresh", _always_fresh),),
-        range(10, 40),
+        range(180, 400),  # only about one seed in a hundred notices
         STALE,
     ),
     Mutation(

@@ -226,9 +226,12 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def discard(self) -> None:
         """Closes all tasks without running them, as if the machine lost its power."""
-        for task in asyncio.all_tasks(self):
-            task._log_destroy_pending = False
-            _close(task.get_coro())
+        closed = set[asyncio.Task[Any]]()
+        while tasks := asyncio.all_tasks(self) - closed:  # a `finally` block may start another
+            closed |= tasks
+            for task in tasks:
+                task._log_destroy_pending = False
+                _close(task.get_coro())
         self._ready.clear()
         self._stopped.clear()
         self._timers.clear()

@@ -39,7 +39,7 @@ from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker.scheduling.blocking_callers import BlockingCallers
-from perdure.node.invoker.session import start_checks, step_owners
+from perdure.node.invoker.session import invocation_session, step_owners
 from perdure.node.invoker.session.gone_hosts import GoneHosts
 from perdure.node.invoker.session.invocation_session import InvocationSession
 from perdure.node.invoker.session.placement import WorkerPlacement
@@ -597,7 +597,7 @@ _DECLARATIONS = [
         Mutation(
             "pools-limit-rates",
             f"a call that has waited for a {'busy' if is_busy else 'stopped'} worker asks again",
-            patch.object(start_checks, "LATE_STARTS", float("inf")),
+            patch.object(invocation_session, "find_pools_to_ask", return_value=[]),
             s.Scenario(
                 (s.Story(s.Call(1, "metered", (s.Work(2),)), (s.Start(copies=12, after=2),)),),
                 (s.Outage(50, is_busy),),

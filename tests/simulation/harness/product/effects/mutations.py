@@ -17,6 +17,8 @@ from perdure.admin.api.reruns import bulk_retry, starting, verdicts
 from perdure.admin.api.reruns.safety import failure_points, stored_failures
 from perdure.admin.api.reruns.safety.failure_points import FailurePoint
 from perdure.core import hashing
+from perdure.core.entropy import ulid
+from perdure.core.ids import make_invocation_id, partition_key_of
 from perdure.engine import objects
 from perdure.engine.invocations import (
     attempts,
@@ -95,9 +97,19 @@ _BUG = t.Check(20, t.Step(1, "broken"))
 _SLOW_SAGA = t.Saga(21, (t.Book(22, refund=t.Step(3)), t.Sleep(23, 6)))
 _SHARED = t.Call(24, (t.Book(25, t.Step(6)),), key=24, sharing="idempotency")
 _FLIGHT = t.Call(26, (t.Book(27),), "workflow", is_undone_by_caller=True)
+_make_rerun = starting._make_rerun
+
+
+def _with_new_id(context: Any, *args: Any) -> Any:
+    command = _make_rerun(context, *args)
+    unique = ulid(context.clock.now_ms(), context.entropy)
+    new_id = make_invocation_id(partition_key_of(command.id), unique)
+    return replace(command, new_id=new_id, continues=False)
+
+
 _RANDOM_IDS = patch.object(hashing, "idempotent_uuid", side_effect=count(1))
 _NO_CUT = patch.object(starting, "find_cut", return_value=1)
-_NEW_IDS = patch.object(starting, "KEPT_IDENTITY", inf)
+_NEW_IDS = patch.object(starting, "_make_rerun", _with_new_id)
 
 _BOOKINGS = [
     Mutation(
