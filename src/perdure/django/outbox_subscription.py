@@ -5,7 +5,6 @@ the server is ready, the tables exist and the handlers are registered. It then c
 subscriptions, and exits.
 """
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -23,12 +22,10 @@ from perdure.core.processes.own_server import ServerAddresses, set_own_server
 from perdure.core.processes.ready_pipe import open_ready_pipe, read_ready
 from perdure.sdk.client.sync_client import SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
-from perdure.sdk.serving.server_route import refusal
-from perdure.web.upgrade import send_alone, socket_path
+from perdure.sdk.serving.socket_client import SocketClient, is_socket_url
 
 _SERVER_RETRY_S, _DATABASE_RETRY_S = 0.2, 1.0
-_REQUEST_TIMEOUT_S = 60.0  # the server connects to the database before it responds
-_FAILED, _MISSING, _EXISTS, _UNAVAILABLE = 300, 404, 409, 503
+_MISSING, _EXISTS = 404, 409
 _JSON = {"content-type": "application/json"}
 
 
@@ -53,25 +50,6 @@ class _Wanted(msgspec.Struct, frozen=True):
     # The file descriptor on which the server reports its admin URL.
     ready_pipe: int
     outboxes: list[Outbox]
-
-
-class _SocketClient(msgspec.Struct, frozen=True):
-    """Sends admin requests through a node's Unix socket, which needs no API key."""
-
-    url: str
-
-    def request(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> bytes:
-        fields = [(name.encode(), text.encode()) for name, text in headers.items()]
-        sending = send_alone(self.url, method, path, fields, body)
-        try:
-            answer = asyncio.run(asyncio.wait_for(sending, _REQUEST_TIMEOUT_S))
-        except OSError as error:
-            raise Unreachable(str(error)) from error
-        if answer.status == _UNAVAILABLE:
-            raise Unreachable(str(refusal(answer)))
-        if answer.status >= _FAILED:
-            raise TerminalError(str(refusal(answer)), code=answer.status)
-        return answer.body
 
 
 def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
@@ -115,9 +93,9 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
     return True
 
 
-def _connect(outbox: Outbox) -> AbstractContextManager[SyncClient | _SocketClient]:
-    if socket_path(outbox.admin_url) is not None:
-        return nullcontext(_SocketClient(outbox.admin_url))
+def _connect(outbox: Outbox) -> AbstractContextManager[SyncClient | SocketClient]:
+    if is_socket_url(outbox.admin_url):
+        return nullcontext(SocketClient(outbox.admin_url))
     return SyncClient(outbox.admin_url, token=outbox.token, **_find_tls_files(outbox))
 
 
@@ -131,7 +109,7 @@ def _find_tls_files(outbox: Outbox) -> dict[str, Any]:
     return {}
 
 
-def _unsubscribe(admin: SyncClient | _SocketClient, source: str, sink: str) -> None:
+def _unsubscribe(admin: SyncClient | SocketClient, source: str, sink: str) -> None:
     """Deletes all subscriptions from ``source`` to ``sink``.
 
     This is used to remove those that release 0.5.0 created with an unqualified table name.
@@ -184,7 +162,7 @@ def _subscribe_all(wanted: _Wanted) -> None:
 
     if not (own_url := read_ready(wanted.ready_pipe)):
         return
-    if socket_path(own_url) is not None:  # a backend's token may not be allowed to subscribe
+    if is_socket_url(own_url):  # a backend's token may not be allowed to subscribe
         outboxes = [replace(each, admin_url=own_url) for each in wanted.outboxes]
     else:  # `perdure dev` has no socket
         set_own_server(ServerAddresses(local_admin=own_url))  # so that the backends agree
